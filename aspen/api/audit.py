@@ -49,7 +49,7 @@ class AuditClient:
         """Return the newest `limit` entries that match all filters.
 
         To get older entries, pass the result's `next_before` as `before`. Raises `InputError` for an invalid
-        filter, and `LevelTooLow` until all members support the audit log.
+        filter.
         """
         if limit < 1:
             raise InputError("the limit must be at least 1")

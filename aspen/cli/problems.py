@@ -38,9 +38,6 @@ def problems(nodes: Nodes) -> None:
 
 def omissions(listed: ProblemList) -> Iterator[str]:
     """Yield what the list doesn't cover."""
-    for member in listed.not_checked:
-        name = f" ({member.name})" if member.name else ""
-        yield f"node {member.node_id}{name}, whose version is too old to report problems"
     if listed.is_filtered:
         yield "whatever this token may not read (a token that reads `cluster` learns of every problem)"
 

@@ -54,8 +54,7 @@ def read_member_configs(
         if (published := member_process(settings, node_id).config) is not None:
             group = voters if node_id in roster.conf_state.voters else learners
             group[node_id] = published
-    is_complete = len(voters) + len(learners) == len(others)
-    return MemberConfigs(member_config(config), voters, learners, is_complete)
+    return MemberConfigs(member_config(config), voters, learners)
 
 
 def describe_differences(

@@ -139,7 +139,7 @@ ZONE_RECORDS: Final = 5_000_000
 # Maximum length of a name in text form, without its trailing dot.
 ZONE_NAME_BYTES: Final = DNS_NAME_BYTES - 2
 
-# The range of TTLs that the command `ZoneUpdate` accepts. Clusters at feature level 1 use that command.
+# The range of TTLs that the command `ZoneUpdate` accepts.
 ZONE_TTL_MIN_S: Final = 60
 ZONE_TTL_MAX_S: Final = 604_800
 

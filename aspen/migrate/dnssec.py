@@ -47,7 +47,7 @@ class SigningMover:
         return tags >= {ZoneKey(key).tag for key in self._zone.signing_keys}
 
     async def lacks_nsec3(self) -> bool:
-        """Return True if the zone needs NSEC3, but has NSEC, as after a migration at feature level 7."""
+        """Return True if the zone needs NSEC3, but the cluster signs it with NSEC."""
         return self._zone.uses_nsec3 and (await self._zones.dnssec(self._zone.name)).get("denial") != "nsec3"
 
     async def switch_to_nsec3(self) -> None:

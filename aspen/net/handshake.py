@@ -45,8 +45,7 @@ MAC_CONTEXT: Final = "aspen 2026 quic handshake v1"
 _HANDSHAKE_FAILED: Final = ("wrong_cookie", "wrong_key", "version", "malformed", "timeout", "too_many")
 _NOT_ADMITTED: Final = ("node_id_claimed", "foreign_cluster", "not_admitted", "removed")
 _SECOND_PROCESS: Final = ("probing", "duplicate")
-"""Codes for a second process with the same key (`aspen.net.duplicates`). Older versions treat them as a
-normal close."""
+"""Codes for a second process with the same key (`aspen.net.duplicates`)."""
 REFUSAL_CODES: Final = frozenset(_HANDSHAKE_FAILED + _NOT_ADMITTED + _SECOND_PROCESS)
 INCARNATION_BYTES: Final = 8
 NONCE_BYTES: Final = 32

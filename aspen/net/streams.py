@@ -27,8 +27,7 @@ LENGTH_BYTES: Final = 4
 KIND_FRAMES: Final = b"\x01"
 """The type byte of a stream of frames."""
 KIND_TCP: Final = b"\x02"
-"""The type byte that requests the keys for a TCP connection that carries Raft frames (`aspen.net.tcp`).
-Version 0.1.0 resets such a stream."""
+"""The type byte that requests the keys for a TCP connection that carries Raft frames (`aspen.net.tcp`)."""
 KIND_TCP_STREAM: Final = b"\x03"
 """The type byte that requests the keys for a TCP connection that carries one stream of frames."""
 _KINDS: Final = (KIND_FRAMES, KIND_TCP, KIND_TCP_STREAM)

@@ -2,7 +2,7 @@
 
 Sending a frame over TCP takes a fraction of the CPU time of QUIC, which is implemented in Python. QUIC still
 authenticates the peers and delivers the keys (`aspen.net.records`). QUIC also carries the frames whenever TCP
-is unavailable, because the peer is behind a NAT relay, runs an older version or is unreachable over TCP.
+is unavailable, because the peer is behind a NAT relay or is unreachable over TCP.
 
 The node that dialled the QUIC connection first uses it to request an *offer*: the peer's TCP port, a one-time
 token and the encryption keys. It then connects over TCP to the same host and presents the token. As on the

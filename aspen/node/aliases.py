@@ -82,12 +82,12 @@ class NodeAliases(Part):
         """A cluster without aliases has no such check."""
         try:
             if self.reader.exist():
-                yield _check_aliases(self.reader.failures(self.node.now_s()), self.node.zones)
+                yield _check_aliases(self.reader.failures(), self.node.zones)
         except (StorageError, lmdb.Error):
             return  # The store is switching to a new LMDB environment.
 
     def metrics(self) -> Iterator[Metric]:
-        count = self.reader.failures(self.node.now_s()).persistent_count
+        count = self.reader.failures().persistent_count
         yield gauge("aspen_aliases_failing", "ALIAS records that don't follow their targets.", count)
 
 

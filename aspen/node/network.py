@@ -139,7 +139,7 @@ class Network(Part):
         """Follow up on a peer's claim that this node was removed, which may rest on an outdated membership.
 
         A node that wrongly believed it would stop campaigning and serving. It therefore asks over a new Raft
-        connection, as an older member checks only those, and shows how far its own log reaches.
+        connection, and shows how far its own log reaches.
         """
         consensus = self.node.consensus
         peer = consensus.roster.by_endpoint(endpoint_id)

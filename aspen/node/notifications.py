@@ -127,10 +127,9 @@ class NodeNotifications(Part):
 
 
 def _silent_members(found: ProblemList) -> set[int]:
-    unreachable = (
-        member
+    return {
+        member.node_id
         for problem in found.problems
         if problem.code == codes.MEMBER_UNREACHABLE.name
         for member in problem.members
-    )
-    return {member.node_id for member in (*unreachable, *found.not_checked)}
+    }

@@ -204,7 +204,7 @@ class Tls(Part):
         return [name for name in self._own_request.names if name not in covered_names]
 
     def _certificate_requests(self) -> dict[int, CertificateRequest]:
-        """Return the members' certificate requests, sorted by node ID. Older versions don't publish one."""
+        """Return the members' certificate requests, sorted by node ID."""
         node = self.node
         node_ids = [member.node_id for member in node.consensus.roster.members]
         requests = {node_id: member_process(node.settings, node_id).certificate for node_id in node_ids}

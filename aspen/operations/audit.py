@@ -79,7 +79,6 @@ AUDIT: Final = Operation(
     ),
     right=Permission.ANY_TOKEN,
     headers=FRESHNESS,
-    description="The request fails with 503 `level_too_low` until all members support the audit log.",
     tag="audit",
     response_bytes=limits.RESPONSE_LISTING_BYTES,
 )

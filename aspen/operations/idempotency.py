@@ -25,13 +25,13 @@ POSSIBLY_INCOMPLETE: Final = "possibly_incomplete"
 
 class IdempotencySupport(msgspec.Struct, frozen=True):
     enabled: bool
-    """False until all members have been upgraded. Until then, only writes to keys and leases honor a key."""
+    """Always true."""
 
 
 SUPPORT: Final = Operation(
     "GET /v1/idempotency",
     "Check whether writes to zones and settings honor `Idempotency-Key`",
-    "The answer, which holds for every member. It never changes from true to false.",
+    "The answer, which holds for every member.",
     answer=IdempotencySupport,
     right=Permission.ANY_TOKEN,
     tag="cluster",

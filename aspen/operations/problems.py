@@ -48,7 +48,7 @@ class ProblemList(msgspec.Struct, frozen=True):
     problems: tuple[ClusterProblem, ...]
     """Critical problems come first."""
     not_checked: tuple[ProblemMember, ...]
-    """The members whose version is too old to report their problems."""
+    """Always empty."""
     is_filtered: bool = False
     """True if the caller may not read `cluster`, so that there may be more problems."""
 

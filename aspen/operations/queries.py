@@ -128,9 +128,7 @@ _NARROWING: Final = (
     Parameter("node", "Only the member with this node ID or name."),
 )
 _ERRORS: Final = {404: "There is no such zone, view or member."}
-_DESCRIPTION: Final = (
-    "This needs no leader. It fails with 503 `level_too_low` until all members support query statistics."
-)
+_DESCRIPTION: Final = "This needs no leader."
 
 TOP: Final = Operation(
     "GET /v1/queries/top",

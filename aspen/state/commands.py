@@ -57,7 +57,7 @@ class CheckpointReport(msgspec.Struct, frozen=True, tag=65, array_like=True, for
 
 
 class ClockRewind(msgspec.Struct, frozen=True, tag=66, array_like=True, forbid_unknown_fields=True):
-    """Rewind the state machine's time to this entry's timestamp (`aspen.state.rewind`). Feature level 6."""
+    """Rewind the state machine's time to this entry's timestamp (`aspen.state.rewind`)."""
 
 
 CheckpointCommand = Checkpoint | CheckpointReport

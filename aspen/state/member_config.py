@@ -6,8 +6,6 @@ with that in two ways:
 - Where it can act for the others, it uses the voters' most generous value. For example, it deletes a packet
   only when the longest retention has passed.
 - Where it can't, it leaves the data alone, and hands over to a voter that meets the cluster's `Needs`.
-
-Members of older versions publish nothing, so their values don't count.
 """
 
 from __future__ import annotations
@@ -91,8 +89,6 @@ class MemberConfigs:
     own: MemberConfig
     other_voters: Mapping[int, MemberConfig] = field(default_factory=dict)
     other_learners: Mapping[int, MemberConfig] = field(default_factory=dict)
-    is_complete: bool = True
-    """False if a member hasn't published its settings."""
 
     @property
     def possible_leaders(self) -> tuple[MemberConfig, ...]:

@@ -33,7 +33,7 @@ class SettingDelete(msgspec.Struct, frozen=True, tag=61, array_like=True, forbid
 class SettingsSwap(msgspec.Struct, frozen=True, tag=62, array_like=True, forbid_unknown_fields=True):
     """Compare-and-swap: store several settings at once, unless any setting under `prefix` has changed.
 
-    The result's `changed` is false if one has. The command needs feature level 7.
+    The result's `changed` is false if one has.
     """
 
     prefix: str

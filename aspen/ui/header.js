@@ -82,9 +82,8 @@ function clusterState() {
   const { list, error } = clusterProblems;
   if (error) return ["warn", "state unknown", "unknown"];
   if (!list) return ["off", "checking…"];
-  const { problems, not_checked: notChecked } = list;
+  const { problems } = list;
   if (problems.length) return [badgeKind(problems[0]), pluralize(problems.length, "problem")];
-  if (notChecked.length) return ["off", `${pluralize(notChecked.length, "member")} not checked`, "partial"];
   return list.is_filtered ? ["off", "no visible problems", "partial"] : ["well", "no problems"];
 }
 

@@ -14,7 +14,7 @@ import { live } from "./live.js";
  * @property {string} summary
  * @property {string} remedy
  */
-/** @typedef {{problems: Problem[], not_checked: Member[], is_filtered: boolean}} ProblemList */
+/** @typedef {{problems: Problem[], is_filtered: boolean}} ProblemList */
 
 const REFRESH_MS = 3_000;
 

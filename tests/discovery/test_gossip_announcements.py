@@ -15,7 +15,6 @@ from aspen.discovery.core.gossip import (
     Gossip,
     Graft,
     IHave,
-    Join,
     MembershipOutdated,
     Neighbour,
     Peer,
@@ -191,18 +190,17 @@ def test_newer_or_different_topology_is_detected(gossiper):
     assert behind == [MembershipOutdated(AUTHOR, 6), MembershipOutdated(endpoint_id_of(6), 5)]
 
 
-def test_forged_join_is_ignored_and_non_peers_are_disconnected(gossiper):
-    gossiper.core.receive(endpoint_id_of(7), Join(Peer(endpoint_id_of(8))), START_MS)
+def test_forged_request_is_ignored_and_non_peers_are_disconnected(gossiper):
+    gossiper.core.receive(endpoint_id_of(7), Neighbour(Peer(endpoint_id_of(8)), urgent=True), START_MS)
     assert endpoint_id_of(8) not in gossiper.core.peers
     assert not gossiper.core.drain()
     gossiper.core.receive(endpoint_id_of(9), IHave((b"i" * 16,)), START_MS)
     assert gossiper.core.drain() == [(endpoint_id_of(9), Disconnect())]
-    assert gossiper.deliver(gossip.Prune()) == []
 
 
 def test_messages_round_trip_and_garbage_is_rejected():
     peer = Peer(AUTHOR, (("node.example", 7_300), ("::1", 1)))
-    for message in (Join(peer), Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
+    for message in (Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
         assert gossip.decode_message(gossip.encode_message(message)) == message
     for data in (b"", b"\xc1", b"\x92\x10\x00", bytes(10), b"x" * (limits.GOSSIP_MESSAGE_BYTES + 1)):
         with pytest.raises(GossipError):

@@ -196,6 +196,3 @@ async def test_refusals(node):
     for kind, name in (("tsig-key", "key"), ("view", "lab"), ("zone", "other"), ("records", "other")):
         request = await conditional(node, kind, name, settings(1))
         assert (await node.send(*request, Authorization=f"Bearer {created.json['token']}")).status == 403
-    node.level = 8
-    assert "upgrade" in (await node.send(*request)).json["reason"]
-    assert "upgrade" in (await node.get_json("/v1/fingerprint?kind=view&name=lab"))["reason"]

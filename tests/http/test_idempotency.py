@@ -258,9 +258,6 @@ async def test_any_header_is_accepted(node):
         assert (first.status, (await edit(node, "192.0.2.10", key)).json) == (200, first.json)
     assert len(stored_keys(node)) == 3
     assert (await edit(node, "192.0.2.11", "")).status == 200
-    node.level = 8
-    assert await node.get_json("/v1/idempotency") == {"enabled": False}
-    assert (await edit(node, "192.0.2.12", "too early")).status == 200
     assert len(stored_keys(node)) == 3
 
 

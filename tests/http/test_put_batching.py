@@ -7,12 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.errors import LevelTooLow, StorageError
+from aspen.errors import StorageError
 from aspen.limits import PKARR_PUT_BATCH
-from aspen.state.packets.commands import PacketsPut
 from tests.support.http.http_fakes import Connection, get
 from tests.support.http.pkarr_helpers import metric_value, put, send_together
-from tests.support.node_handle import unwrapped
 from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
@@ -78,18 +76,10 @@ async def test_conditional_and_traced_puts_are_not_batched(client):
         ), fields
 
 
-async def test_tombstones_and_mixed_version_puts_are_not_batched(client):
-    async def at_level_three(command):
-        if isinstance(unwrapped(command), PacketsPut):
-            raise LevelTooLow("a member is older")
-        return await client.propose(command)
-
+async def test_tombstones_are_not_batched(client):
     before = client.applied_index
     responses = await send_together(client, put(signed(bytes(12))), put_request(1), put_request(2))
-    assert client.applied_index - before == 2
-    client.instead = at_level_three
-    responses += await send_together(client, put_request(3), put_request(4), put_request(5))
-    assert ({response.status for response in responses}, client.applied_index - before) == ({204}, 5)
+    assert ({response.status for response in responses}, client.applied_index - before) == ({204}, 2)
 
 
 async def test_large_batches_are_split_into_several_entries(client):

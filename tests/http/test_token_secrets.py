@@ -93,7 +93,4 @@ async def test_refusals(nodes):
         node.instead = revoke_first
         with pytest.raises(ClientNotFound):
             await client.token_change("ci", {"read": ["packets"]})
-        node.level = 8
-        with pytest.raises(ClientError, match="accepts a supplied secret"):
-            await client.token_put("ci", {"read": ["cluster"], "secret": SECRET})
         assert await client.tokens() == []

@@ -1,10 +1,11 @@
-"""Each feature that needs a feature level works as the first request to a new cluster."""
+"""A new cluster starts below the base level. Its first write waits until it has risen."""
 
 import asyncio
 
 import pytest
 
 from aspen.state.level import FIRST_LEVEL, cluster_level
+from tests.support.e2e.clients import sign
 from tests.support.node_handle import NodeHandle
 from tests.support.real_node import real_node
 
@@ -12,19 +13,19 @@ pytestmark = pytest.mark.both_loops
 
 ZONE = {"name": "a.test", "nameservers": ["ns.example."]}
 COMMENTED = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"], "comments": [{"content": "web"}]}
+PACKET = sign("number=1")
 
 
 @pytest.mark.parametrize(
     ("method", "path", "body", "status"),
     [
         ("PUT", "/v1/views/lan", {"networks": ["10.0.0.0/8"]}, 200),
-        ("GET", "/v1/audit", None, 200),
-        ("GET", "/v1/zones/a.test/history", None, 404),
         ("POST", "/v1/zones", ZONE | {"records": [COMMENTED]}, 201),
-        ("POST", "/v1/zones", ZONE | {"settings": {"rotate_addresses": True}}, 201),
+        ("PUT", PACKET.path, PACKET.payload, 204),
         ("POST", "/v1/dry-run/zones", ZONE | {"records": [COMMENTED]}, 200),
         ("POST", "/v1/zones/aspen.test/dnssec", {}, 200),
     ],
+    ids=["view", "zone", "packet", "dry run", "signing"],
 )
 async def test_first_request_waits_for_the_level(tmp_path, monkeypatch, method, path, body, status):
     async def never(_updater):

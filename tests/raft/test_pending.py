@@ -99,7 +99,7 @@ async def test_leader_change_fails_only_writes_of_older_terms(proposals):
     proposals.proposed(proposals.take(0), 2, 0)
     unproposed = proposals.ask(b"waits for a leader")
     proposals.term_applied(2)
-    with pytest.raises(OutcomeUnknown, match="leader changed"):
+    with pytest.raises(NoLeader, match="leader changed"):
         old.result()
     assert not new.done()
     assert not unproposed.done()

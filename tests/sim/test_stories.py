@@ -5,7 +5,6 @@ Each scenario returns the rule that was violated. Without the bug, no rule is vi
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 import pytest
@@ -147,9 +146,9 @@ def _violation_within(world: World, ticks: int) -> str:
     return ""
 
 
-def a_proposal_arrives_two_terms_late(binds_from_index: int | None = 0) -> str:
+def a_proposal_arrives_two_terms_late() -> str:
     """A forwarded write is delayed until its leader has lost leadership and regained it."""
-    world, leader = stable_world(binds_from_index=binds_from_index)
+    world, leader = stable_world(binds_from_index=0)
     asked, other = followers(world)
     world.network.clog(asked.node_id, leader.node_id, world.kernel.now + 20 * TICK)
     write = world.clients.write(0, 0, asked)
@@ -178,7 +177,7 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
     "late_answer_frees_voter": a_late_answer_arrives,
     "later_leader_appends_proposal": a_proposal_arrives_two_terms_late,
     "lease_is_too_long": a_leader_is_isolated,
-    "lost_write_is_retried": partial(a_proposal_arrives_two_terms_late, binds_from_index=None),
+    "lost_write_is_retried": a_proposal_arrives_two_terms_late,
     "missed_ticks_are_not_told": a_leader_sleeps,
     "reads_before_the_time_is_told": a_leader_wakes_for_a_read,
     "restarted_voter_breaks_lease": a_voter_restarts,

@@ -16,7 +16,7 @@ import msgspec
 from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.nameserver.cookie_secret import CookieSecretRotation
-from aspen.node import Node, bootstrap_node, replication
+from aspen.node import Node, bootstrap_node
 from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import eventually
 
@@ -59,7 +59,7 @@ def _report(node: Node) -> Report | None:
         _wake_leader_task(node, CookieSecretRotation.name)  # Its first run would be due after a second.
     status = msgspec.to_builtins(node.status_source.status())
     has_published = stored.incarnation == node._membership.process.incarnation
-    return Report(status, stored, has_published, replication.LEVEL)  # A test may lower the level.
+    return Report(status, stored, has_published)
 
 
 def _wake_leader_task(node: Node, name: str) -> None:

@@ -23,7 +23,7 @@ def test_stalled_member_and_stalled_watch_are_shown(browser, single_node):
         "summary": "db-2 is <b>out of sync</b>.",
         "remedy": "Run `aspen doctor`.",
     }
-    problems = {"problems": [behind] * 7, "not_checked": [{"node_id": 3, "name": "db-3"}]}
+    problems = {"problems": [behind] * 7, "not_checked": []}
     progress = {"revision": 0, "last_contact_ms": 7_000, "stalled": "this node has no contact with a leader"}
     stream = f"id: 0\nevent: progress\ndata: {json.dumps(progress)}\n\n"
     assert single_node.request("PUT", "/v1/kv/key", b"value").status == 200
@@ -36,9 +36,8 @@ def test_stalled_member_and_stalled_watch_are_shown(browser, single_node):
         page.route("**/v1/problems", lambda route: route.fulfill(json=problems))
         shows(page, "db-2 is <b>out of sync</b>.")
         shows(page, "7 problems")
-        shows(page, "not checked: db-3.")
         states = {row[0]: row[1] for row in cells(page, "Members")}
-        assert states == {own["name"]: "healthy", "db-2": "behind, and 6 more", "db-3": "not checked"}
+        assert states == {own["name"]: "healthy", "db-2": "behind, and 6 more", "db-3": "healthy"}
         look(page, "members-problems")
         page.get_by_text("2 more problems").click()
         expect(page.locator("[data-code]:visible")).to_have_count(7)

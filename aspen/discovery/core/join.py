@@ -287,7 +287,7 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, tag="join"):
     addresses: Addresses
     """The addresses of the node's QUIC endpoint."""
     wants_vote: bool = False
-    """Whether the node will ask to become a voter. Earlier versions neither send nor read this field."""
+    """Whether the node will ask to become a voter."""
 
 
 class JoinMember(msgspec.Struct, frozen=True, array_like=True):

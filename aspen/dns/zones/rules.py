@@ -59,7 +59,7 @@ def check_record(record: ZoneRecord, apex: bytes, *, lenient: bool = False) -> N
     """Check the rules that concern a single record. Raises `ZoneRuleError`.
 
     `lenient` allows MX, SRV and NS records whose target is an IP address. It is used for imports and
-    transfers, because other servers serve such records too. Commands in the oldest format (feature level 1)
+    transfers, because other servers serve such records too. Commands in the oldest format
     are always checked strictly.
     """
     owner, rrtype, ttl, rdata = record

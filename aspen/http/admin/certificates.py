@@ -14,7 +14,7 @@ class MemberCertificate(msgspec.Struct, frozen=True):
     node_id: int
     name: str
     pem: str
-    """The certificate that the member last reported. Empty if it has no HTTPS, or runs an older version."""
+    """The certificate that the member last reported. Empty if it has no HTTPS."""
 
 
 class MemberCertificates(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from aspen.base.networks import ALL_NETWORKS, NEGATION, NO_CLIENT, Entry, is_negated
+from aspen.base.networks import ALL_NETWORKS, NEGATION, Entry, is_negated
 from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.migrate.core.access import EVERYWHERE, Access, Addresses
 from aspen.migrate.core.description import bounded
@@ -42,8 +42,6 @@ def _refusals_of_whole_networks(networks: Sequence[str], access: Access) -> Iter
 def shared_query_acl(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
     """Return a `query_acl` for the queries that two others both allow."""
     shared = Access.parse_query_acl(first) & Access.parse_query_acl(second)
-    if (first or second) and not any(map(is_negated, (*first, *second))):  # The cluster may be at level 7.
-        return bounded(shared.unsigned.networks(), "query_acl", findings=[]) or (NO_CLIENT,)
     return to_query_acl(shared, findings=[])
 
 

@@ -16,6 +16,9 @@ needs no table of duplicates, and costs nothing while the leader stays.
 A proposal that is dropped *within* its term would still leave the node guessing. So while a leader hands over
 leadership, it holds proposals, in case it remains the leader after all. If it has no room for one, it
 responds with PROP_REJECTED.
+
+This node binds all its proposals. A member with release 0.5.0 sends unbound ones while a voter has yet to
+publish its feature level.
 """
 
 from __future__ import annotations

@@ -172,12 +172,12 @@ class PendingProposals:
         self.waiting.clear()
         return batch
 
-    def proposed(self, batch: Batch, term: int, now_s: float, is_bound: bool = False) -> None:
+    def proposed(self, batch: Batch, term: int, now_s: float) -> None:
         """Record that the core accepted `batch`. From now on it may be committed, even if this node fails."""
         for request_id, _ in batch:
             if (proposal := self._pending.get(request_id)) is not None:
                 proposal.term = term
-                proposal.is_tracked = is_bound
+                proposal.is_tracked = True
                 if proposal.trace is not None:
                     proposal.trace.queued_s = now_s
             if self.changes:
@@ -217,8 +217,8 @@ class PendingProposals:
     def term_applied(self, term: int) -> int:
         """Record that an entry of `term` was applied, and settle the pending proposals of earlier terms.
 
-        A tracked one is now known to be lost. Any other is probably lost too, but may be in a snapshot or may
-        still reach a later leader. Return the number of proposals that were queued again.
+        A tracked one is now known to be lost. Any other is probably lost too, but may be in a snapshot.
+        Return the number of proposals that were queued again.
         """
         if term <= self._newest_term:
             return 0

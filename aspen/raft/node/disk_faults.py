@@ -5,7 +5,7 @@ fault themselves. The affected member therefore reports the fault to all members
 repeats the report for as long as the fault lasts, because reports expire.
 
 A report is a HEARTBEAT_RESP with term 0 and the fault in `reject_hint`. The Raft core never sends such a
-message, and all released versions ignore it, so it is safe in a mixed-version cluster.
+message, and ignores it.
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ class SnapshotReference(msgspec.Struct, frozen=True, array_like=True):
     """The node that made the offer."""
     roster: Roster
     disputants: frozenset[int] = frozenset()
-    """The members whose hashes differ (`aspen.cluster.dispute`). Older versions ignore this field."""
+    """The members whose hashes differ (`aspen.cluster.dispute`)."""
 
 
 class FetchRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""The commands that write the audit log. They need feature level 7."""
+"""The commands that write the audit log."""
 
 from __future__ import annotations
 

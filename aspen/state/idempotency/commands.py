@@ -1,4 +1,4 @@
-"""The command that ties a write to the idempotency key of its request. It needs feature level 9."""
+"""The command that ties a write to the idempotency key of its request."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ class Subject(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class Conditional(msgspec.Struct, frozen=True, tag=95, array_like=True, forbid_unknown_fields=True):
-    """Apply a step only if the subject still has a digest. The command needs feature level 9."""
+    """Apply a step only if the subject still has a digest."""
 
     subject: Subject
     digest: bytes

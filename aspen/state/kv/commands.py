@@ -154,7 +154,7 @@ class LeaseExpire(msgspec.Struct, frozen=True, tag=26, array_like=True, forbid_u
 
 
 class LeaseCheckpoint(msgspec.Struct, frozen=True, tag=71, array_like=True, forbid_unknown_fields=True):
-    """Record the spent part of each lease's TTL, which elections then don't restore. Feature level 7.
+    """Record the spent part of each lease's TTL, which elections then don't restore.
 
     Each is given as (lease ID, log index of its last renewal, milliseconds spent). A lease is skipped if it
     has been renewed again since that index.

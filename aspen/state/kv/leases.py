@@ -8,7 +8,7 @@ Three tables store them. `‖` means concatenation::
     leases_by_renewal  log index of the last renewal ‖ lease ID → (empty)
 
 The state doesn't record when a lease expires. The leader measures the time that has passed since each
-renewal (`aspen.kv.lease_expiry`). From feature level 7 on, most renewals don't reach the log or these tables
+renewal (`aspen.kv.lease_expiry`). Most renewals don't reach the log or these tables
 (`aspen.kv.lease_keeper`).
 
 A lease's ID is the log index of its grant. IDs increase and are never reused, so they can serve as fencing

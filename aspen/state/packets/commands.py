@@ -46,7 +46,7 @@ class PacketsExpire(msgspec.Struct, frozen=True, tag=11, array_like=True, forbid
 
 
 class PacketReplace(msgspec.Struct, frozen=True, tag=12, array_like=True, forbid_unknown_fields=True):
-    """A compare-and-swap version of `PacketPut` that replaces one specific packet. Feature level 2."""
+    """A compare-and-swap version of `PacketPut` that replaces one specific packet."""
 
     public_key: bytes
     payload: bytes
@@ -55,7 +55,7 @@ class PacketReplace(msgspec.Struct, frozen=True, tag=12, array_like=True, forbid
 
 
 class PacketsPut(msgspec.Struct, frozen=True, tag=13, array_like=True, forbid_unknown_fields=True):
-    """A batch of `PacketPut` commands, applied in order. Feature level 4."""
+    """A batch of `PacketPut` commands, applied in order."""
 
     packets: tuple[tuple[bytes, bytes], ...]
     """The (public key, payload) of each packet."""
@@ -65,7 +65,7 @@ PutCommand = PacketPut | PacketReplace | PacketsPut
 
 
 class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_unknown_fields=True):
-    """Apply `put`, and record who sent each new key. Feature level 6.
+    """Apply `put`, and record who sent each new key.
 
     Only keys that were added by this command can later be evicted (`aspen.state.packets.admissions`).
     """
@@ -80,7 +80,7 @@ class PacketsFrom(msgspec.Struct, frozen=True, tag=67, array_like=True, forbid_u
 
 
 class PacketsEvict(msgspec.Struct, frozen=True, tag=68, array_like=True, forbid_unknown_fields=True):
-    """Remove the packets and tombstones of these keys, skipping non-evictable keys. Feature level 6."""
+    """Remove the packets and tombstones of these keys, skipping non-evictable keys."""
 
     public_keys: tuple[bytes, ...]
 

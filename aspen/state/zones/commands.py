@@ -16,8 +16,7 @@
 - **Layers** hold data beside a zone's records: annotations, such as comments, and the variants for views.
   They are changed by `ZoneLayers`, which wraps a change or a chunk.
 
-While a cluster is at feature level 1 (see `aspen.state.level`), `ZoneUpdate` and `ZoneStage` are used instead
-of `ZoneEdit` and `ZoneChunk`.
+Old logs have `ZoneStage` in place of `ZoneChunk`, and a strict `ZoneUpdate` in place of `ZoneEdit`.
 
 All names are in lower-cased wire format, and RDATA is uncompressed.
 """
@@ -119,7 +118,7 @@ class ZoneUpdate(msgspec.Struct, frozen=True, tag=43, array_like=True, forbid_un
     """If true, invalid changes are rejected, and TTLs have narrower limits.
 
     By default, some invalid changes are silently ignored, as RFC 2136 §3.4.2 requires. Examples are adding
-    data next to a CNAME and deleting the last NS record. Operators' edits use strict mode at feature level 1.
+    data next to a CNAME and deleting the last NS record. Only old logs have commands in strict mode.
     """
 
 

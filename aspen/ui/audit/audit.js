@@ -153,12 +153,9 @@ export async function mount(root, { signal, query, go }) {
   try {
     await load(null);
   } catch (error) {
-    if (error.code === "level_too_low")
-      show(results, emptyState("The audit log is not available yet", toSentence(error.message)));
-    else
-      show(
-        results,
-        errorState("Could not load the audit log", error, () => go(location.hash)),
-      );
+    show(
+      results,
+      errorState("Could not load the audit log", error, () => go(location.hash)),
+    );
   }
 }

@@ -119,7 +119,7 @@ function memberHealth(member) {
       worst.code === "no_quorum" ? "unreachable" : worst.code.replace(/^member_/, "").replaceAll("_", " ");
     return [badgeKind(worst), others.length ? `${label}, and ${others.length} more` : label];
   }
-  if (isAmong(list.not_checked) || !isMember(live.status)) return ["off", "not checked"];
+  if (!isMember(live.status)) return ["off", "not checked"];
   return list.problems.some(stopsChanges) ? ["off", "running"] : ["well", "healthy"];
 }
 

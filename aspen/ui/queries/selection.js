@@ -78,9 +78,7 @@ export function missingMembers(members) {
     });
 }
 
-/** @param {Error & {code?: string}} error */
+/** @param {Error} error */
 export function queriesError(error) {
-  return error.code === "level_too_low"
-    ? emptyState("Queries are not available yet", toSentence(error.message))
-    : errorState("Could not load the queries", error);
+  return errorState("Could not load the queries", error);
 }

@@ -11,7 +11,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from aspen import limits
 from aspen.state.setting_kinds import Setting, json_codec
 from aspen.state.zones.aliases import Alias
 
@@ -65,15 +64,9 @@ def best_explanation(own: AliasFailure | None, reported: AliasFailure | None) ->
     return reported or own
 
 
-def overdue_failures(own: AliasFailures, report: AliasFailures, now_s: float) -> AliasFailures:
+def overdue_failures(own: AliasFailures, report: AliasFailures) -> AliasFailures:
     """Combine the overdue aliases that a node has found with those in the leader's report."""
-    # An older leader lists a failure at once, but counts it only after five minutes.
-    latest_s = now_s - 1 - limits.WORK_OVERDUE_MS / 1_000
-    overdue = {
-        failure.key: failure
-        for position, failure in enumerate(report.oldest)
-        if position < report.persistent_count or failure.since_s <= latest_s
-    }
+    overdue = {failure.key: failure for failure in report.oldest[: report.persistent_count]}
     reported = {failure.key: failure for failure in report.oldest}
     for failure in own.oldest[: own.persistent_count]:
         overdue[failure.key] = best_explanation(failure, reported.get(failure.key)) or failure

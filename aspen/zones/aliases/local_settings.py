@@ -79,18 +79,11 @@ class LocalSettings(NamedTuple):
         return None
 
     def _presumed_origin(self, name: bytes, resolved: Resolved) -> bytes | None:
-        """Guess the origin of a name that looks generated, and for which this node finds no addresses.
+        """Return the origin of a name that fails over, and for which this node finds no addresses.
 
-        An older member doesn't publish its origins. A name that fails over is kept even if no member has its
-        origin any more, because the service still exists.
+        Such a name is kept even if no member has its origin any more, because the service still exists.
         """
         origin = origin_of_checked_service(self.settings, name)
-        if origin is None and not self.members.is_complete:
-            suffixes = (name[offset:] for offset in label_offsets(name)[1:])
-            origin = next(
-                (each for each in suffixes if is_service_name(name, each) or _is_packet_name(name, each)),
-                None,
-            )
         if origin is None or resolved.error or name != resolved.names[-1]:
             return None
         if resolved.external_name and self.members.follows_external_names and not resolved.addresses:

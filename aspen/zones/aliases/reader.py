@@ -121,10 +121,10 @@ class Aliases:
 
     # --- failures -----------------------------------------------------------------------------
 
-    def failures(self, now_s: float) -> AliasFailures:
+    def failures(self) -> AliasFailures:
         """Return the aliases that count as failing."""
         own = AliasFailures() if self.watch is None else self.watch.failures()
-        return overdue_failures(own, self.leaders_report(), now_s)
+        return overdue_failures(own, self.leaders_report())
 
     def leaders_report(self) -> AliasFailures:
         return FAILURE_REPORT.get(self.settings) or AliasFailures()

@@ -1,42 +1,15 @@
-"""A seeded simulation of gossiping nodes, with virtual time, delay, loss, partitions and churn.
-
-It can also run nodes of version 0.1.0, using the modules of that commit.
-"""
+"""A seeded simulation of gossiping nodes, with virtual time, delay, loss, partitions and churn."""
 
 import hashlib
-import sys
 from collections import Counter
 from heapq import heappop, heappush
-from importlib import import_module
-from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 
 from aspen.discovery.core import gossip
-from tests.support.releases import FIRST_RELEASE
 
-RELEASED_MODULES = (
-    *("decoding", "errors", "limits", "ratelimit"),
-    *(f"discovery/{name}" for name in ("announcement", "broadcast", "gossip", "messages", "overlay")),
-)
 TICK_MS = 500
 TOPIC = b"t" * 32
 START_MS = 1_700_000_000_000
-CURRENT = SimpleNamespace(gossip=gossip, messages=gossip)
-
-
-def released(folder: Path) -> SimpleNamespace:
-    """Import the gossip modules of version 0.1.0 under a separate package name."""
-    package = "aspen_first_release"
-    tree = FIRST_RELEASE.tree()
-    for name in RELEASED_MODULES:
-        file = folder / package / f"{name}.py"
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(
-            (tree / "aspen" / f"{name}.py").read_text().replace("from aspen.", f"from {package}.")
-        )
-    sys.path.insert(0, str(folder))
-    return SimpleNamespace(**{name: import_module(f"{package}.discovery.{name}") for name in vars(CURRENT)})
 
 
 def sign_as(endpoint_id: bytes, message: bytes) -> bytes:
@@ -53,8 +26,7 @@ def endpoint_id_of(number: int) -> bytes:
 
 
 class SimNode:
-    def __init__(self, sim, number: int, version) -> None:
-        self.version = version
+    def __init__(self, sim, number: int) -> None:
         self.number = number
         self.endpoint_id = endpoint_id_of(number)
         self.addresses = ((f"10.0.{number >> 8 & 255}.{number & 255}", 7_300),)
@@ -62,28 +34,23 @@ class SimNode:
         self.sent = Counter()
         self.alive = True
         self.since_ms = sim.now_ms
-        ports = version.gossip.GossipPorts(
+        ports = gossip.GossipPorts(
             own_id=self.endpoint_id,
             topics=lambda: [TOPIC],
-            describe=lambda: version.gossip.SelfDescription(number, self.addresses, None),
-            topology=lambda: version.gossip.Topology(1, b"h" * 32),
+            describe=lambda: gossip.SelfDescription(number, self.addresses, None),
+            topology=lambda: gossip.Topology(1, b"h" * 32),
             sign=lambda message: sign_as(self.endpoint_id, message),
             verify=verify,
             contacts=self._contacts,
-            **{"member_key" if version is CURRENT else "bound_to": endpoint_id_of},
+            member_key=endpoint_id_of,
         )
-        self.core = version.gossip.GossipCore(ports, Random(sim.rng.random()))
+        self.core = gossip.GossipCore(ports, Random(sim.rng.random()))
 
     def on_unreachable(self, peer: bytes) -> None:
-        if self.version is CURRENT:
-            self.core.on_unreachable(peer)
-        else:
-            self.core.unreachable(peer)
+        self.core.on_unreachable(peer)
 
     def _contacts(self) -> list:
-        if self.version is CURRENT:
-            return list(self.address_book)
-        return [self.version.messages.Peer(*known) for known in self.address_book.items()]
+        return list(self.address_book)
 
     @property
     def knows(self) -> set[bytes]:
@@ -115,21 +82,15 @@ class GossipSimulation:
     def alive(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.alive]
 
-    def add(self, contacts: int = 3, version=CURRENT) -> SimNode:
+    def add(self, contacts: int = 3) -> SimNode:
         """Add a node that initially knows up to `contacts` live nodes."""
-        node = SimNode(self, len(self.nodes) + 1, version)
+        node = SimNode(self, len(self.nodes) + 1)
         others = self.alive
         self.nodes[node.endpoint_id] = node
         seeds = self.rng.sample(others, min(contacts, len(others)))
         node.address_book = {other.endpoint_id: other.addresses for other in seeds}
         self._push(self.rng.randrange(TICK_MS), node.endpoint_id, b"", b"")
         return node
-
-    def upgrade(self, node: SimNode) -> None:
-        """Restart a node with the current version, keeping its key and address book."""
-        upgraded = SimNode(self, node.number, CURRENT)
-        upgraded.address_book = dict(node.address_book)
-        self.nodes[node.endpoint_id] = upgraded
 
     def partition(self, left: list[SimNode], right: list[SimNode]) -> None:
         """Drop all further messages between the two groups."""
@@ -147,7 +108,7 @@ class GossipSimulation:
                     self.nodes[sender].on_unreachable(to)
                 continue
             if sender:
-                node.core.receive(sender, node.version.messages.decode_message(frame), self.now_ms)
+                node.core.receive(sender, gossip.decode_message(frame), self.now_ms)
             else:
                 node.core.tick(self.now_ms)
                 self._push(TICK_MS, to, b"", b"")
@@ -161,7 +122,7 @@ class GossipSimulation:
             if (node.endpoint_id, to) in self.cut:
                 node.on_unreachable(to)
             elif self.rng.random() >= self.loss:
-                frame = node.version.messages.encode_message(message)
+                frame = gossip.encode_message(message)
                 self._push(self.rng.randint(5, 80), to, node.endpoint_id, frame)
 
     def _push(self, delay_ms: int, to: bytes, sender: bytes, frame: bytes) -> None:

@@ -1,8 +1,7 @@
 """A table of the requests that PowerDNS clients send, and what each client relies on in the response.
 
 Send the rows in order, to any nodes of a cluster: `for row in ROWS: check(row, ask(url, key, row))`.
-The cluster must have reached its feature level. The rows need no default name servers, and they delete the
-zones that they create.
+The rows need no default name servers, and they delete the zones that they create.
 """
 
 import json

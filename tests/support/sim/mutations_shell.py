@@ -86,10 +86,10 @@ def unknown_outcome_is_failure(original, self, request_id, error):
     original(self, request_id, NoLeader("it failed"))
 
 
-@wraps(PendingProposals, "proposed", "only a bound proposal is known to be lost")
-def lost_write_is_retried(original, self, batch, term, now_s, is_bound):
-    """A write is proposed again although an older member may still append its first copy."""
-    original(self, batch, term, now_s, True)
+@wraps(RawNode, "propose_many", "only a bound proposal is known to be lost")
+def lost_write_is_retried(original, self, payloads, bound_term):
+    """A write is proposed again although a later leader may still append its first copy."""
+    original(self, payloads, 0)
 
 
 @wraps(Process, "store", "figure 2: persistent state")

@@ -12,8 +12,6 @@ import dns.tsig
 
 from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.state.level import CLUSTER_SETTING, MEMBER_LEVELS
-from aspen.state.settings import SettingPut
 from aspen.state.zones.commands import Author, ChangeChannel
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import read_in_view
@@ -55,16 +53,6 @@ async def commit_changes(handle: NodeHandle, changes: Any, **draft_fields: Any) 
         await add_changes(draft, changes)
 
     return await zone_editor(handle).commit(zone_name_from_text("example.com"), build)
-
-
-async def lower_level(handle: NodeHandle, level: int) -> None:
-    """Imitate a cluster with an older member."""
-    # Nodes cache the highest level that they have seen, and raise the cluster's level when they can.
-    gate = handle.node.cluster_proposer.level_gate
-    gate.update_level = None
-    for name in (MEMBER_LEVELS.name(handle.node.config.node_id), CLUSTER_SETTING):
-        await handle.propose(SettingPut(name, b"%d" % level))
-    gate._level = level
 
 
 def change_before_next(handle: NodeHandle, kind: type, *changes: dict[str, Any]) -> None:

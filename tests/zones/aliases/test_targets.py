@@ -18,8 +18,6 @@ from aspen.dns.wire.name import name_from_text
 from aspen.migrate import migrate
 from aspen.migrate.core.content import read_zone_file
 from aspen.migrate.core.description import ServerDescription, ZoneDescription
-from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.e2e.ports import free_port
@@ -448,21 +446,6 @@ async def test_own_hinfo_replaces_the_placeholder(alias_node):
     await alias(alias_node, target="absent.test.")
     await change_records(alias_node, op("add", "app", "HINFO", "cpu os"))
     assert await served(alias_node, "HINFO") == ['"cpu" "os"']
-
-
-async def test_placeholder_waits_for_the_upgrade(alias_node):
-    await load(alias_node, f"web A {ONE}\nweb TXT stays\napp ALIAS web")
-    await follow_aliases(alias_node)
-    await alias_node.propose(SettingPut(CLUSTER_SETTING, b"6"))
-    await change_records(alias_node, op("delete", "web", "A"), op("set", "new", "ALIAS", "web"))
-    await follow_aliases(alias_node)
-    await follow_aliases(alias_node, NEGATIVE_TTL_S)
-    assert await served(alias_node) == [ONE]
-    assert await served(alias_node, "HINFO", "new.example.com") == NODATA
-    await alias_node.propose(SettingPut(CLUSTER_SETTING, b"7"))
-    await follow_aliases(alias_node, NEGATIVE_TTL_S)
-    assert await served(alias_node) == NODATA
-    assert await served(alias_node, name="new.example.com") == NODATA
 
 
 # --- the PowerDNS API and imports ---------------------------------------------------------------

@@ -16,10 +16,8 @@ from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.record_input import NewZone, RecordSet
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.errors import LevelTooLow, Overloaded, SigningKeyUnusable, ZoneError
+from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
 from aspen.state.commands import encode_command
-from aspen.state.level import CLUSTER_SETTING
-from aspen.state.settings import SettingPut
 from aspen.state.zones import commands
 from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import ZoneCreate, ZoneEdit, ZoneResult, ZoneSignedDiff
@@ -353,7 +351,7 @@ async def test_mutated_commands_never_crash_apply(member, denial):
     assert results == {"done", "rule_broken"}
 
 
-async def test_signing_preconditions(member, monkeypatch):
+async def test_signing_preconditions(member):
     member.restart(f"keys.{ZONE}", "aspen.test")
     with pytest.raises(ZoneError.NotFound):
         await member.secure()
@@ -361,17 +359,7 @@ async def test_signing_preconditions(member, monkeypatch):
     with refused(r"also serves keys\.example\.com\."):
         await member.secure()
     await member.change("set keys 300 NS ns1")
-    member.apply(SettingPut(CLUSTER_SETTING, b"2"))
-    with monkeypatch.context() as patch:
-        patch.setattr("aspen.limits.CLUSTER_LEVEL_FAST_CHECK_MS", 10)
-        patch.setattr("aspen.limits.CLUSTER_LEVEL_WAIT_MS", 20)
-        with pytest.raises(LevelTooLow, match="upgrade all members"):
-            await member.secure()
-    assert (await member.status()).signed is False
-    signing = asyncio.ensure_future(member.secure())
-    await asyncio.sleep(0)
-    member.apply(SettingPut(CLUSTER_SETTING, b"3"))  # as in a new cluster
-    assert (await signing).signed
+    assert (await member.secure()).signed
 
 
 async def test_failed_signing_leaves_nothing_staged(member):
