@@ -56,12 +56,6 @@ class ReplicaDamage:
         return found is not None and found.is_empty
 
     @property
-    def is_complete(self) -> bool:
-        """Whether all rows can be read, even if some are wrong."""
-        found = self._store.integrity.damage
-        return found is None or (found.is_readable and not found.has_lost_rows and not found.is_empty)
-
-    @property
     def finding(self) -> str:
         found = self._store.integrity.damage
         return "this node's data has diverged from the majority" if found is None else found.reason

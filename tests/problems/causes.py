@@ -73,7 +73,7 @@ def _damaged_store(scene, has_witness=False):
     store = Fake(path=scene.victim.store.path, integrity=Fake(damage=Damage("data.mdb is damaged")))
     damage = ReplicaDamage(store)
     damage.has_witness = has_witness
-    return _reading(Replication.checks, Fake(damage=damage, divergence=None))(scene)
+    return _reading(Replication.checks, Fake(damage=damage, divergence=None, _level_check=tuple))(scene)
 
 
 @contextmanager
