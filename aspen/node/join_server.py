@@ -34,6 +34,7 @@ from aspen.net.endpoint import ALPN_BOOTSTRAP, ALPN_JOIN, ALPN_TICKET
 from aspen.net.handshake import AuthenticatedPeer
 from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
+from aspen.node.join import gossip_topics
 from aspen.node.network import Network
 from aspen.raft.core.roster import Roster
 from aspen.state.commands import encode_command
@@ -216,6 +217,8 @@ class JoinServer(Part):
             ticket = join.check_signed_ticket(
                 request.ticket, consensus.cluster_id, verify, int(self.node.now_s())
             )
+            if ticket.ticket.topic != gossip_topics(self.node.config)[0]:  # Or it would undo a rotation.
+                raise TicketError("expired", "the ticket is for another cluster secret; create a new one")
             if ticket.is_setup:
                 self._admin_token_for(ticket)
             await consensus.read_barrier()  # The issuer may have become a member only a moment ago.

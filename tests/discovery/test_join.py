@@ -18,6 +18,7 @@ from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
 from aspen.discovery.core.join import JoinRequest, Ticket, decode_answer, encode, parse_ticket
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError
 from aspen.identity import ClusterSecret, Identity
+from aspen.node.node import reload
 from aspen.state.kv.commands import KvSet
 from tests.support.cli.runner import aspen
 from tests.support.discovery.whole_nodes import (
@@ -349,6 +350,16 @@ async def test_every_change_of_the_admin_tokens_voids_setup_tickets(member, stra
         assert declined.code == "expired"
         assert "aspen cluster ticket --setup" in declined.reason
     assert len(member.consensus.roster.members) == 1
+
+
+async def test_a_signed_ticket_does_not_fetch_a_later_cluster_secret(member, stranger):
+    old, new = member.config.cluster_secret, "the-cluster-secret-after-the-rotation"
+    ticket = signed(member)
+    client = await stranger()
+    reload(member, member.config.replace(cluster_secret=new, cluster_secret_accepted=[old]))
+    assert (await request_join(client, ticket)).code == "expired"
+    assert len(member.consensus.roster.members) == 1
+    assert (await request_join(client, signed(member))).cluster_secret == new
 
 
 async def test_ticket_clients_are_limited_and_time_out_independently(member, stranger, monkeypatch):

@@ -5,9 +5,9 @@ secret) and the addresses of some of its nodes. The ticket is not secret, becaus
 cluster secret in order to join.
 
 A signed ticket (`aspensigned…`) is sufficient to join. It is valid for one day by default, and every member
-accepts it as long as its issuer is still a member. The new node dials the nodes in the ticket by their keys,
-presents the ticket and receives the cluster secret. The ticket does not contain the secret, but must be
-protected like a password.
+accepts it as long as its issuer is still a member and the secret is the same. The new node dials the nodes in
+the ticket by their keys, presents the ticket and receives the cluster secret. The ticket does not contain the
+secret, but must be protected like a password.
 
 A setup ticket (`aspensetup…`) is a signed ticket whose holder also receives the admin token. Its signature
 has its own context, so changing a ticket's prefix doesn't change its kind. It lists only its issuer, and no
