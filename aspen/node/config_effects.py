@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from aspen import limits
-from aspen.base.networks import Networks
+from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS
 from aspen.base.tasks import Pace
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -23,7 +23,7 @@ from aspen.state.audit.actor import may_publish
 from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.member_config import highest_limit
 from aspen.state.zones.audiences import Audiences
-from aspen.zones.privacy import named_clients, refusal
+from aspen.zones.privacy import admits_unnamed, refusal
 
 CHECKED_SETTINGS: Final = frozenset(
     {
@@ -81,9 +81,9 @@ def _publications(node: NodeBase, member: MemberChange) -> Iterator[str]:
         return
     if after.kv_prefix:
         yield from _published_keys(store, before.kv_prefix, after.kv_prefix)
-    if before.query_acl and (not after.query_acl or _admits_unnamed(before.query_acl, after.query_acl)):
+    if admits_unnamed(before.query_acl, after.query_acl, empty=EVERY_ADDRESS):
         yield "dns_server.query_acl would admit clients that it refuses now, without naming them"
-    if _admits_unnamed(before.forward_for, after.forward_for):
+    if admits_unnamed(before.forward_for, after.forward_for, empty=NO_ADDRESS):
         yield "dns_server.forward_for would show internal names to clients that it doesn't name"
     old_origins = _origins_of([member.before])
     old_audiences = [_audience(node, origin) for origin in old_origins]
@@ -106,11 +106,6 @@ def _published_keys(store: LmdbKvSource, old_prefix: str | None, new_prefix: str
     elif new_keys:
         count = "1 stored key" if len(new_keys) == 1 else f"{len(new_keys)} stored keys"
         yield f"{effect} {count} in DNS, such as {new_keys[0].decode(errors='replace')!r}"
-
-
-def _admits_unnamed(old: Sequence[str], new: Sequence[str]) -> bool:
-    """Return True if an address list gains clients other than through a new entry for them."""
-    return not Networks(old).union(named_clients(old, new)).includes(Networks(new))
 
 
 def _audience(node: NodeBase, origin: bytes) -> Audience:

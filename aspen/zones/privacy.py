@@ -36,9 +36,9 @@ from aspen.dns.answer.views import ViewNames, ViewTable
 from aspen.dns.text.reverse import address_of
 from aspen.dns.wire.message import AAAA, PTR, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.acl import stored_acl
+from aspen.dns.zones.acl import parse_query_acl, stored_acl
 from aspen.dns.zones.audience import Audience, audience
-from aspen.dns.zones.export_marker import marked_views
+from aspen.dns.zones.export_marker import ACL_MARKER, marked_views
 from aspen.dns.zones.update_rules import has_self_rule
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
@@ -78,12 +78,18 @@ def check_copy(source: Audience, destination: Audience, summary: str, remedy: st
 
 def check_export(views: Views, name: ZoneName, settings: ZoneSettings, marker_untrusted: str) -> None:
     """Check that a zone or variant may get the records of a file that is marked as private."""
+    destination = audience(views, settings, name.view)
+    if marker_untrusted.strip() == ACL_MARKER:
+        if destination.is_public and not may_publish():
+            summary = f"these records were exported from a zone with a query ACL, and {name} is public"
+            raise refusal(summary, "first create or configure the zone with --query-acl")
+        return
     names, is_variant = marked_views(marker_untrusted)
     view = names[0][: limits.DNS_LABEL_BYTES]
     kind = "a variant" if is_variant else "a private zone"
     check_copy(
         audience(views, ZoneSettings(views=names)),
-        audience(views, settings, name.view),
+        destination,
         f"these records were exported from {kind}, and {name} would show them to other clients",
         f"use {ZoneName(name.apex, view)}" if is_variant else f"limit the zone to the view {view}",
     )
@@ -245,9 +251,14 @@ async def find_exposures(
 
 def check_member_acl(catalog: bytes, old: Sequence[str], new: Sequence[str]) -> None:
     """Check a change of the query ACL that the members of a consumed catalog get."""
-    before, after = (audience({}, ZoneSettings(query_acl=tuple(acl))).addresses for acl in (old, new))
-    if not (may_publish() or before.union(named_clients(old, new)).includes(after)):
-        raise _wider(f"the members of {name_to_text(catalog)}", after)
+    if admits_unnamed(old, new, empty=EVERY_ADDRESS) and not may_publish():
+        raise _wider(f"the members of {name_to_text(catalog)}", to_everybody=not new)
+
+
+def admits_unnamed(old: Sequence[str], new: Sequence[str], *, empty: Networks) -> bool:
+    """Return True if a list gains clients that the change doesn't name. An empty list admits `empty`."""
+    before, after = (parse_query_acl(tuple(texts)).unsigned if texts else empty for texts in (old, new))
+    return not before.union(_named_clients(old, new)).includes(after)
 
 
 class _Comparison:
@@ -266,7 +277,7 @@ class _Comparison:
         self._origins = origins
         self._has_same_views = before.views == after.views
         self._named_in_view = {
-            name: named_clients(before.views.get(name, ViewDefinition()).networks, view.networks)
+            name: _named_clients(before.views.get(name, ViewDefinition()).networks, view.networks)
             for name, view in after.views.items()
             if view != before.views.get(name)
         }
@@ -290,7 +301,7 @@ class _Comparison:
             return EVERY_ADDRESS
         new = self._after.zones[layer.apex].settings
         old = self._before.zones.get(layer.apex, Zone(new)).settings
-        named = [named_clients(old.query_acl, new.query_acl)]
+        named = [_named_clients(old.query_acl, new.query_acl)]
         named += (self._named_in_view.get(view, NO_ADDRESS) for view in (layer.view, *new.views))
         if added := tuple(view for view in new.views if view not in old.views):
             named.append(audience(self._after.views, ZoneSettings(views=added)).addresses)
@@ -302,7 +313,7 @@ class _Comparison:
         gained = clients.difference(self._before.admitted(apex))
         # Without an ACL, a catalog answers only those who may transfer it.
         if gained and not self._named_for(ZoneName(apex)).includes(gained) and apex != self._zones.catalog():
-            yield _wider(_describe(apex), clients)
+            yield _wider(_describe(apex), to_everybody=clients.admits_everybody)
         for view in sorted(old.variants & new.variants):
             layer = ZoneName(apex, view)
             clients = self._after.served(layer)
@@ -310,7 +321,7 @@ class _Comparison:
                 continue
             # The cluster moves its own delegations to where they stay private.
             if Placement(self._zones).has_own_records(VariantZone(self._zones.existing(apex), view)):
-                yield _wider(_describe(apex, view), clients)
+                yield _wider(_describe(apex, view), to_everybody=clients.admits_everybody)
 
     @cached_property
     def _departed(self) -> ViewDefinition:
@@ -370,7 +381,7 @@ def _is_delegated(zones: LmdbZones, apex: bytes) -> bool:
     return False
 
 
-def named_clients(old: Sequence[str], new: Sequence[str]) -> Networks:
+def _named_clients(old: Sequence[str], new: Sequence[str]) -> Networks:
     """Return the clients that a list names anew. Only an equal or longer prefix ends an exclusion."""
     old, new = ([text for text in texts if "#" not in text] for texts in (old, new))  # Keys name no networks.
     added = [text for text in sorted({*new} - {*old}) if not is_negated(text)]
@@ -389,8 +400,8 @@ def _updaters(apex: bytes, settings: ZoneSettings, senders: ViewDefinition) -> s
     return updaters
 
 
-def _wider(subject: str, clients: Networks) -> ZoneError:
-    whom = "everybody" if clients.admits_everybody else "clients that the change doesn't name"
+def _wider(subject: str, *, to_everybody: bool) -> ZoneError:
+    whom = "everybody" if to_everybody else "clients that the change doesn't name"
     return refusal(f"the private records of {subject} would become visible to {whom}")
 
 

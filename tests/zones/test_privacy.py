@@ -121,6 +121,7 @@ OFFICE = Leak("db.office.lan", "10.0.0.7")
 BEHIND_ACL = Leak("db.acl.lan", "10.0.0.8")
 COPY = Leak("wiki.example.net", "10.0.0.6")
 EXPORT = Leak("wiki.example.com", "10.0.0.6").after(f"zone export {VARIANT} private.zone")
+ACL_EXPORT = Leak("db.acl.lan", "10.0.0.8").after("zone export acl.lan private.zone", "zone delete acl.lan")
 PTR = Leak("9.2.0.192.in-addr.arpa PTR", "gw.acl.lan").after(f"zone create 192.0.2.0/24 {NS}")
 HIDDEN = Leak("db.corp.example.com", "10.0.0.9").after(
     "record set db.corp.example.com A 10.0.0.9", f"zone create corp.example.com {NS} {ACL}"
@@ -146,6 +147,7 @@ WAYS = {
     "undo a nested variant": (ENCLOSING, command("zone undo example.com..guests --yes")),
     "copy": (COPY, command(f"zone copy {VARIANT} example.net")),
     "import": (EXPORT, command("zone import example.com private.zone --replace")),
+    "import from behind an ACL": (ACL_EXPORT, command("zone import acl.lan private.zone")),
     "paste": (EXPORT, command("record paste example.com private.zone")),
     "set a PTR record": (PTR, command("record set gw.acl.lan A 192.0.2.9 --ptr")),
     "replace an address": (
@@ -211,6 +213,14 @@ def test_naming_the_new_clients_needs_no_flag(line, leak):
     assert leak.secret not in answer(leak.question, leak.client)
     sh(line)
     assert leak.secret in answer(leak.question, leak.client)
+
+
+def test_export_from_behind_an_acl_still_fits_its_zone_with_another_acl():
+    sh("zone export acl.lan private.zone")
+    sh(f"zone configure acl.lan {ACL} --query-acl {OUTSIDE}")
+    sh("record delete db.acl.lan")
+    sh("zone import acl.lan private.zone")
+    assert BEHIND_ACL.secret in answer(BEHIND_ACL.question)
 
 
 def test_entries_with_keys_name_no_networks():

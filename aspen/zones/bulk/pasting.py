@@ -29,8 +29,6 @@ from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.privacy import check_export
 
-"""The line number of a remark that isn't about a particular line."""
-
 
 class Paste(NamedTuple):
     changes: tuple[RecordChange, ...]
