@@ -30,9 +30,7 @@ class ViewClient:
         self._node_id = node.control.member.node_id
         self._proposer = node.proposer
         changes = getattr(node, "zone_changes", None) or ZoneCommitter(node.proposer, node.zones)
-        self._admin = ViewAdmin(
-            node.proposer, node.zones, node.intermediaries, changes.delegations.changing_views
-        )
+        self._admin = ViewAdmin(changes, node.intermediaries)
         self._reviewed = ReviewedViews(self._admin, node.proposer, node.zones)
 
     async def set_view(

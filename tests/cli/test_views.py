@@ -131,9 +131,7 @@ def test_import_into_a_view_keeps_the_other_settings(variant):
 
 def test_view_set_keeps_the_lists_that_are_not_given(variant):
     sh("zone key add inside")
-    assert sh("view set internal --key inside", says="transfer it anew") == (
-        "view internal: 10.0.0.0/8, key inside\n"
-    )
+    assert sh("view set internal --key inside") == "view internal: 10.0.0.0/8, key inside\n"
     assert sh("view set internal --network ''") == "view internal: key inside\n"
 
 

@@ -36,10 +36,6 @@ class ViewDefinition(msgspec.Struct, frozen=True):
     def selectors(self) -> Iterator[str]:
         """Describe each network, key and secondary, as in `the network 10.0.0.0/8`."""
         yield from (f"the network {network}" for network in self.networks if not is_negated(network))
-        yield from self.transfer_selectors()
-
-    def transfer_selectors(self) -> Iterator[str]:
-        """Like `selectors`, but leave out the networks."""
         yield from (f"the key {key}" for key in self.keys)
         yield from (f"the secondary {address}" for address in self.secondaries)
 

@@ -95,6 +95,8 @@ class VariantPlan:
     """True for the cluster's own change to the delegation of a child zone."""
     edits_source: bool = False
     """True if the author has written the nodes themselves, and expects to read them back."""
+    stores_anew: bool = False
+    """True if the whole variant is uploaded again, even if nothing in it changes."""
 
 
 @dataclass(slots=True, eq=False)

@@ -111,7 +111,8 @@ class VariantStage:
                         owner: node for owner, node in nodes if node != draft.undelegated.get(owner)
                     }
             creates = plan.action is VariantAction.IMPORT and not zone.exists
-            if not (plan.nodes or plan.aliases or creates or plan.action is VariantAction.DELETE):
+            renews = plan.stores_anew and zone.exists
+            if not (plan.nodes or plan.aliases or creates or renews or plan.action is VariantAction.DELETE):
                 return ZoneResult(ZoneStatus.DONE, zone.serial, plan.changed)
             displaced = tuple(displaced_by_plan(zone, plan))
             serial = zone.serial if draft.prerequisites else draft.serial  # Prerequisites read the zone too.
@@ -231,7 +232,7 @@ def _split(zone: VariantZone, plan: VariantPlan) -> tuple[VariantDraft, tuple[Zo
     if count > max(limits.VARIANT_RECORDS, zone.stored_records):
         raise Refused(TOO_MANY_RECORDS)
     deletes = plan.action is VariantAction.DELETE
-    if fits_in_command(plan.nodes):
+    if fits_in_command(plan.nodes) and not plan.stores_anew:
         return VariantDraft(zone.view, records, deletes=deletes), tuple(annotations)
     nodes = {**dict(own.walk_annotated()), **plan.nodes}
     whole = dict(

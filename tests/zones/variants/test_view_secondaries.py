@@ -68,6 +68,11 @@ async def test_secondaries_follow_their_views(tmp_path, kind, signed):
             transfers = {form.value: count for form, count in node.node.dns.primary.transfers.items()}
             assert transfers["IXFR"] >= 2 * len(CHANGES)
 
+            for keys in ([], [KEY_NAME]):
+                await node.send("PATCH", "/v1/views/internal?publish=true", {"keys": keys})
+                await assert_in_sync()
+                assert (secret in await asyncio.to_thread(contents_at, inside.port)) == bool(keys)
+
 
 async def test_bind_follows_the_catalog_and_never_learns_of_a_private_zone(tmp_path):
     async def wait_for(secondary, zone, *, is_served=True):
