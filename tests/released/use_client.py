@@ -1,4 +1,4 @@
-"""A program written for the first release's Python client. It prints what each call returned, as JSON.
+"""A program written for the previous release's Python client. It prints what each call returned, as JSON.
 
 python use_client.py ADDRESS TOKEN
 """

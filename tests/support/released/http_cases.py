@@ -63,6 +63,7 @@ LISTS = [
     Case("GET /v1/zones", given=A_ZONE),
     Case("GET /v1/search?q=www"),
     Case(f"GET {SERVER}/zones"),
+    Case(f"GET {PDNS_VIEW}/zones", given=A_VARIANT),
     Case(f"GET {SERVER}/search-data?q=www*"),
     Case("GET /v1/leases", given=A_LEASE),
     Case("GET /v1/services", given=AN_INSTANCE),
@@ -334,7 +335,7 @@ POWERDNS = [
     Case(f"GET {SERVER}/networks/$net.0/24", given=A_VIEW),
     Case(f"PUT {SERVER}/networks/$net.0/25", {"view": "$name"}, A_VIEW, VIEW),
     *(Case(f"GET {PDNS_VIEW}{path}", given=A_VARIANT, values=False) for path in ("", "/config")),
-    *(Case(f"GET {PDNS_VIEW}/zones{path}", given=A_VARIANT) for path in ("", "/$zone.", "/$zone./export")),
+    *(Case(f"GET {PDNS_VIEW}/zones{path}", given=A_VARIANT) for path in ("/$zone.", "/$zone./export")),
     *(Case(f"PUT {PDNS_VIEW}/zones/$zone./{step}", given=A_VARIANT) for step in ("notify", "rectify")),
     Case(f"PATCH {PDNS_VIEW}/zones/$zone.", replacing("a", "A", "192.0.2.1"), A_VARIANT, varied=False),
 ]
