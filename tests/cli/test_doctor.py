@@ -25,7 +25,7 @@ BASE_CONFIG = f'node_id = 1\ncookie = "{CLUSTER_SECRET}"\ndata_dir = "node"\n'
 def format_findings(findings) -> str:
     """Format one line per finding, and check that every problem and warning has a hint."""
     assert all(f["hint"] for f in findings if f["level"] in ("problem", "warning"))
-    return "".join("{level} {topic}: {says} → {do}\n".format(**f) for f in findings)
+    return "".join("{level} {topic}: {message} → {hint}\n".format(**f) for f in findings)
 
 
 def failures(report: str) -> list[str]:
@@ -238,7 +238,7 @@ def test_node_problems_are_reported(doctor, fake_node):
     assert all(line.startswith("ok ") for line in healthy.splitlines())
     assert "ok peers: node 2 is reachable: direct, QUIC, 1.5 ms →" in healthy
     refused = {"refusals": {"removed": 7}, "role": "removed"}  # follow-on errors must not be listed
-    removed = node_report(refused, {"peers": []}, membership="unhealthy", replica="unhealthy")
+    removed = node_report(refused, {"peers": []}, membership="unhealthy", replication="unhealthy")
     for says, report in {
         "problem peers: node 2 is unreachable at 192.0.2.2:7300": node_report(peers={"peers": []}),
         "problem peers: .*no address is known": node_report(peers={"peers": [{**TWO, "path": "none"}]}),
@@ -298,7 +298,10 @@ def test_passed_checks_say_what_was_checked(doctor, fake_node):
     screen = on_terminal("doctor", "--addr", fake_node.url)
     assert "no secondary zone is failing to refresh" in screen
     assert "is healthy" not in screen
-    assert "\tfollowed\tis healthy\n" in aspen("doctor", "--addr", fake_node.url).stdout
+    assert (
+        "\tsecondary_zones\tno secondary zone is failing to refresh\n"
+        in aspen("doctor", "--addr", fake_node.url).stdout
+    )
 
 
 def test_ports_of_a_running_node_conflict_only_with_another_identity(doctor, fake_node, monkeypatch):

@@ -29,7 +29,7 @@ def doctor(node: NodeProcess, level: str) -> dict[str, str]:
     result = run_aspen("doctor", "--json", "--addr", node.addr, environment=environment)
     findings = json.loads(result.stdout)["findings"]
     assert result.returncode == any(f["level"] == "problem" for f in findings)
-    return {f["topic"]: f"{f['says']} → {f['do']}" for f in findings if f["level"] == level}
+    return {f["topic"]: f"{f['message']} → {f['hint']}" for f in findings if f["level"] == level}
 
 
 def test_cluster_faults_are_reported(cluster, tmp_path, request):

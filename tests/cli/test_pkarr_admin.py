@@ -53,7 +53,8 @@ def test_listing_previews_the_records(node):
         f"  {line}" for line in (*packet["records"], "...")
     ]
     header, row = aspen("pkarr", "list").stdout.splitlines()
-    assert (header, row.split()[0]) == ("key\tage\tbytes\tstate", key)
+    assert (header, row.split()[0]) == ("key\tage\tbytes\tstate\trecords", key)
+    assert row.split("\t")[4] == ", ".join((*packet["records"], "..."))
 
 
 @pytest.mark.parametrize("scan_ms", [0, 60_000])

@@ -119,7 +119,7 @@ def test_update_key_leaves_its_view_only_after_the_zone_has_dropped_it(rule):
     sh(f"view set internal --key {new}", code=1, says="would leave its view")
     sh(f"zone configure example.com {rule.format(new)}")
     sh(f"view set internal --key {new}")
-    assert "0 warnings" in sh("zone check example.com")
+    sh("zone check example.com", says="0 warnings")
 
 
 @pytest.mark.parametrize("rule", ["--transfer-acl", "--update-acl", "--notify"])
@@ -129,7 +129,7 @@ def test_rule_of_a_private_zone_must_select_its_view(rule):
     )
     assert "unsigned SOA queries" in warnings("view set internal --secondary 127.0.0.53")
     sh("view set internal --network 127.0.0.53")
-    assert "0 warnings" in sh("zone check office.lan")
+    sh("zone check office.lan", says="0 warnings")
 
 
 def test_variant_that_nobody_sees_is_reported():
@@ -143,7 +143,7 @@ def test_zone_that_the_catalog_withholds_is_reported():
     assert "office.lan. is private" in warnings("zone catalog catalog.example --transfer-acl 192.0.2.53")
     assert_warns_once(f"zone create acl.lan {NS} --query-acl 10.0.0.0/8", "the catalog withholds it")
     sh("zone configure acl.lan --query-acl 10.0.0.0/8 --query-acl 192.0.2.53")
-    assert "0 warnings" in sh("zone check acl.lan")
+    sh("zone check acl.lan", says="0 warnings")
 
     for_view = "in --key or --secondary of `aspen view set internal`"
     for_acl = "in --query-acl of `aspen zone configure both.lan.`"
@@ -171,7 +171,7 @@ def test_findings_are_limited_to_what_the_caller_may_read():
     for option in ("--dry-run", ""):
         assert warnings(f"record set www.example.com AAAA 2001:db8::1 --token {public} {option}") == ""
     sh("zone configure example.com --update-acl 10.1.0.0/16")
-    assert sh(f"zone check example.com --token {public}") == "0 problems, 0 warnings\n"
+    assert sh(f"zone check example.com --token {public}", says="0 problems, 0 warnings\n") == ""
     sh(f"record set pc.lab.{VARIANT} A 10.0.0.9")
     Path("new.zone").write_text(SOA)
     child = document("token create child --write zone:lab.example.com")["token"]

@@ -143,7 +143,7 @@ def test_name_without_addresses_gets_them_with_the_alias(check, has_cname):
 def test_drain_accepts_an_address(check):
     check(f"{FIRST} {SECOND}")
     sh(f"service drain web {FIRST}")
-    assert table()[1][:2] == ["127-0-43-1", "drained"]
+    assert table()[1][:2] == [FIRST, "drained"]
     assert f"a drain keeps {FIRST} out of DNS" in check(f"{FIRST} {SECOND}").stderr
     sh(f"service undrain web {FIRST}")
 
@@ -200,12 +200,12 @@ def test_bad_input_stores_no_check(check, arguments, reason):
 def test_list_shows_the_checked_state(check):
     check(f"{FIRST} {DEAD} --backup {BACKUP}")
     header, first, dead, backup = table()
-    assert header == ["id", "in DNS", "passes for", "since", "last failure"]
-    assert first[:3] == ["127-0-43-1", "yes", "1 of 1"]
-    assert dead[:3] == ["127-0-43-66", "no", "0 of 1"]
+    assert header == ["address", "in DNS", "passes for", "since", "last failure"]
+    assert first[:3] == [FIRST, "yes", "1 of 1"]
+    assert dead[:3] == [DEAD, "no", "0 of 1"]
     assert "refused" in dead[4]
-    assert backup[:3] == ["127-0-43-9", "backup", "1 of 1"]
-    assert [row[0] for row in table("service list web --passing")] == ["id", "127-0-43-1"]
+    assert backup[:3] == [BACKUP, "backup", "1 of 1"]
+    assert [row[0] for row in table("service list web --passing")] == ["address", FIRST]
     assert re.search(rf"address.*{FIRST} +yes", on_terminal("service", "list", "web"), re.S)
 
 
@@ -222,7 +222,7 @@ def test_unchecked_instances_keep_their_columns(check):
     assert table() == released
     check(f"--backup {BACKUP}")
     assert table()[:2] == released
-    assert table()[3][:2] == ["127-0-43-9", "backup"]
+    assert table()[3][:2] == [BACKUP, "backup"]
 
 
 def test_uncheck_leaves_the_name_its_addresses(check):

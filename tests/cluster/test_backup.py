@@ -118,7 +118,7 @@ def test_backup_restores_into_a_new_cluster(old, tmp_path):
     assert abs(len(piped) - file.stat().st_size) < 64
     assert b"\naspen_backups_total 2.0\n" in follower.request("GET", "/metrics").body
     assert cluster_command("verify", file)["tables"] == manifest["tables"]
-    assert f"cluster {manifest['cluster_id']}" in aspen("cluster", "verify", file).stdout
+    assert f"cluster {manifest['cluster_id']}" in aspen("cluster", "verify", file).stderr
 
     # Restore keeps an existing identity key, but the directory must otherwise be empty.
     one = NodeProcess(7, data_dir)

@@ -144,7 +144,7 @@ def test_status_names_leader_and_members_at_every_node(cluster):
         members = {each["node_id"]: each["endpoint_id"] for each in status["members"]}
         assert members == {other.node_id: other.identity.z32 for other in cluster}
         assert all(each["addresses"] and each["role"] for each in status["members"])
-    assert f"leader is node {leader.node_id}" in aspen(leader, "cluster", "status").stdout
+    assert f"leader is node {leader.node_id}" in aspen(leader, "cluster", "status").stderr
 
 
 def test_the_command_line_publishes_and_dns_answers(cluster, tmp_path):

@@ -74,7 +74,7 @@ def test_the_operator_can_name_a_number_to_exceed(restore):
 
 def test_verify_shows_the_feature_level(tmp_path):
     file = write_backup(tmp_path, level=7)
-    assert "feature level 7" in aspen("cluster", "verify", file).stdout
+    assert "feature level 7" in aspen("cluster", "verify", file).stderr
     assert json.loads(aspen("cluster", "verify", file, "--json").stdout)["feature_level"] == 7
 
 

@@ -26,7 +26,7 @@ from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
-from tests.support.cli.runner import aspen
+from tests.support.cli.runner import aspen, on_terminal
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 
@@ -549,9 +549,10 @@ def test_check_shows_settings_warnings_and_missing_values():
     shown = check(
         f'quic_port = 7311\ncookie = "{CLUSTER_SECRET}"\niroh.dns_discovery_url = "dns://127.0.0.1"'
     )
-    assert CLUSTER_SECRET not in shown.stdout
-    for part in ("7311", "still needed to start a node: node_id", "iroh.dns_discovery_url has no effect"):
-        assert part in shown.stdout
+    assert CLUSTER_SECRET not in shown.output
+    assert "7311" in shown.stdout
+    for part in ("still needed to start a node: node_id", "iroh.dns_discovery_url has no effect"):
+        assert part in shown.stderr
     result = json.loads(aspen("config", "check", "--config", str(FILE), "--json").stdout)
     assert (result["settings"]["quic_port"]["value"], result["still_needed"]) == (7311, ["node_id"])
     assert (
@@ -584,12 +585,12 @@ def test_check_reports_all_errors_together(monkeypatch):
     assert len(load_error(toml).problems) == 3  # a starting node stops at the parse errors
 
 
-def test_long_list_is_truncated_except_in_json():
+def test_long_list_is_truncated_only_on_a_terminal():
     networks = [f"10.{n // 256}.{n % 256}.0/24" for n in range(2_000)]
     toml = f"dns_server.query_acl = {networks}"
     shown = check(toml)
-    assert networks[0] in shown.stdout
-    assert networks[1_000] not in shown.stdout
+    assert ", ".join(networks) in shown.stdout
+    assert networks[1_000] not in on_terminal("config", "check", FILE)
     assert json.loads(check(toml, "--json").stdout)["settings"]["dns_server.query_acl"]["value"] == networks
 
 
@@ -644,7 +645,7 @@ def test_check_uses_the_environment_and_flags_of_the_unit(unit_file, monkeypatch
         "host": "127.0.0.1",
         **of_flags,
     }
-    shown = aspen("config", "check", str(unit_file)).stdout
+    shown = aspen("config", "check", str(unit_file)).stderr
     assert "Using the environment and flags of aspen@two.service" in shown
     assert "still needed" not in shown
     FILE.touch()

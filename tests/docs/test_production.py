@@ -77,7 +77,7 @@ def test_production_guide(request, site):
         node.write("/etc/aspen/aspen.toml", settings.replace(f'host = "{NODES[0]}"', f'host = "{address}"'))
     assert not any("warning" in output for output in on_each(nodes, start))
     wait_consistent(first)
-    verified = first.block(verify)
+    verified = first.block(f"exec 2>&1\n{verify}")
     assert verified.count("in sync") == 3
     assert "0 problems" in verified
 
@@ -212,7 +212,7 @@ def check_dashboard(token: str) -> None:
 def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: list[str]) -> None:
     doctor, explain, undo, trace, verify = blocks
     local, remote = fill_placeholders(doctor, token=token).splitlines()
-    assert "0 problems" in node.block(local)
+    assert "0 problems" in node.block(f"exec 2>&1\n{local}")
     assert ") answers, version" in client.block(remote)
     node.block("aspen record set '*.example.com' A 192.0.2.9")
     assert block_with("troubleshoot.md", "matches the wildcard") in node.block(explain)
@@ -225,7 +225,7 @@ def check_troubleshooting(node: Machine, client: Machine, token: str, blocks: li
     assert node.block("aspen kv get colour") == "green"
     wait_until(lambda: "colour-1" in node.journal(), "the trace is in the log", 30, 0.2)
     wait_consistent(node)
-    verified = node.block(verify)
+    verified = node.block(f"exec 2>&1\n{verify}")
     assert ", ready\n" in verified
     assert verified.count("in sync") == 3
 

@@ -263,7 +263,7 @@ def test_conflict_with_the_stub_names_the_remedies(resolver_lab):
     assert machine.run("systemctl", "start", "aspen.service").returncode != 0
     wait_until(lambda: "DNS can't bind" in machine.journal(), "the error is in the journal", 30, 0.1)
     machine.systemctl("stop aspen.service")  # Otherwise systemd keeps restarting it.
-    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout
+    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stderr
     for text in (machine.journal(), report):
         assert "DNSStubListener=no" in text
         assert "dns_server.host" in text
@@ -274,7 +274,7 @@ def test_doctor_explains_a_failed_socket_unit(resolver_lab):
     machine = resolver_lab.resolver
     machine.write(NODE_CONFIG, SINGLE_NODE)
     assert machine.run("systemctl", "start", "aspen-dns.socket").returncode != 0
-    report = machine.run("/usr/local/bin/aspen", "doctor", NODE_CONFIG).stdout
+    report = machine.run("/usr/local/bin/aspen", "doctor", NODE_CONFIG).stderr
     assert "aspen-dns.socket has failed" in report
     assert "DNSStubListener=no" in report
 
@@ -306,6 +306,6 @@ def test_doctor_never_suggests_stopping_systemd(resolver_lab):
     machine = resolver_lab.resolver
     machine.write(NODE_CONFIG, ALL_ADDRESSES)
     machine.block("systemctl stop systemd-resolved; systemctl start aspen-dns.socket")
-    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stdout
+    report = machine.run("/usr/local/bin/aspen", "doctor", "--config", NODE_CONFIG).stderr
     assert "systemctl list-sockets" in report
     assert "stop that process" not in report

@@ -92,7 +92,7 @@ def run_lifecycle(
     assert two.run(f"aspen kv get kept {elsewhere}") == "what matters\n"
     two.run(f"aspen kv get newer {elsewhere}", code=3)
     two.write("/etc/aspen/aspen.toml", f'node_id = 2\nhost = "192.0.2.2"\ncookie = "{CLUSTER_SECRET}"\n')
-    doctor = f"aspen doctor /etc/aspen/aspen.toml && aspen doctor {elsewhere}"
+    doctor = f"exec 2>&1; aspen doctor /etc/aspen/aspen.toml && aspen doctor {elsewhere}"
     here, healthy = two.run(doctor).split("0 problems")[:2]
     assert "UDP 192.0.2.2:7300 is free" in here
     assert ") answers, version" in healthy

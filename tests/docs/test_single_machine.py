@@ -66,7 +66,7 @@ def test_config_check(request, machine):
     """The checked file is the example on the same page."""
     machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
     (machine.home / "aspen.toml").write_text(first_toml_block("reference/configuration.md"))
-    shown = machine.run(only_block(request))
+    shown = machine.run(f"exec 2>&1\n{only_block(request)}")
     assert "The configuration is valid." in shown
     assert re.search(r"data_dir\t/var/lib/aspen\taspen.toml", shown)
 

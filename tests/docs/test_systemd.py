@@ -59,7 +59,7 @@ def test_documented_install(request, fresh_machine):
     assert machine.block(f"unshare --mount sh -c '{as_in_an_image}'") == output
     as_nobody = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
     assert "aspen.env (Permission denied" in machine.block(f"! {as_nobody} {check} 2>&1")
-    shown = machine.block(enable + verify)
+    shown = machine.block(f"exec 2>&1\n{enable}{verify}")
     assert "ready" in shown
     assert "node_started" in shown  # in the journal
     assert machine.answers_dns("-p", "5300")

@@ -49,7 +49,7 @@ class Site:
         """Run the steps for one node, and repeat the last until the node is ready, as the guide says."""
         steps, _, health = script.strip().rpartition("\n")
         self.run(steps, **variables)
-        probe = f'if report=$({health}); then echo "$report"; fi'
+        probe = f'if report=$(exec 2>&1; {health}); then echo "$report"; fi'
         wait_until(lambda: ", ready" in self.run(probe), "the node is ready", 60, 0.3)
 
     def configure(self) -> None:

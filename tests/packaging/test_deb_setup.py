@@ -127,7 +127,7 @@ def test_three_commands_make_a_cluster(lab, boot, network):
     wait_until(lambda: nodes[0].run("/usr/bin/aspen", "problems").returncode == 0, "there is no problem", 60)
     targets = json.loads(client.block(f"{curl} '{first['dashboard']}v1/prometheus/members'"))
     assert [f"https://{each['targets'][0]}/" for each in targets] == [each["dashboard"] for each in results]
-    assert "0 problems" in nodes[0].block("aspen doctor /etc/aspen/aspen.toml")
+    assert "0 problems" in nodes[0].block("aspen doctor /etc/aspen/aspen.toml 2>&1")
 
     nodes[0].close()
     assert nodes[1].block("aspen cluster certificates").count("BEGIN") == 3

@@ -176,8 +176,9 @@ async def test_stopped_members_are_named_and_picked_up_again(cluster):
         ask(survivor, "www.outage.test")
         assert [query.answers for query in await read_queries(events, 1)] == [("A 192.0.2.1",)]
         result = aspen("queries", "top", "--zone", "outage.test", "--addr", survivor.addr)
-        assert "total\t1\texact" in result.stdout
-        for node_id, line in zip((2, 3), result.stderr.splitlines(), strict=True):
+        summary, *warnings = result.stderr.splitlines()
+        assert summary.startswith("1 query on 1 of 3 members")
+        for node_id, line in zip((2, 3), warnings, strict=True):
             assert line.startswith(f"aspen: warning: node {node_id} ")
             assert line.endswith("is left out: it didn't answer")
 

@@ -46,7 +46,7 @@ async def aspen(*arguments: str) -> tuple[int, str, str]:
 
 async def wait_for_status(sentence: str) -> None:
     await eventually(
-        lambda: aspen("dnssec", ZONE), f"it says {sentence!r}", until=lambda done: sentence in done[1]
+        lambda: aspen("dnssec", ZONE), f"it says {sentence!r}", until=lambda done: sentence in done[2]
     )
 
 
@@ -68,8 +68,8 @@ async def test_soa_expire_is_shorter_than_signature_validity(zone_node):
 
     assert (await soa())[1] == "7200 900 1209600 3"
     _, _, stderr = await aspen("secure", ZONE)
-    assert ((await soa())[1], stderr) == ("7200 900 777600 3", "")
-    assert (await aspen("check", ZONE))[:2] == (0, "0 problems, 0 warnings\n")
+    assert ((await soa())[1], "warning" in stderr) == ("7200 900 777600 3", False)
+    assert await aspen("check", ZONE) == (0, "", "0 problems, 0 warnings\n")
 
     chosen = "ns1 o\\'neil 1 7200 900 2419200 60"
     await aspen("record", "set", "--zone", ZONE, "@", "SOA", chosen, "--ttl", "600")
@@ -97,9 +97,9 @@ async def test_signed_zone_lifecycle(zone_node, parent, turn_clock):
         assert (await aspen("rollover", ZONE))[2] == "aspen: example.com. is not signed\n"
 
     options = ("--no-single-type-signing", "--algorithm", "ed25519", "--zsk-lifetime", "14")
-    code, stdout, _ = await aspen("secure", ZONE, *options, "--parent", parent.address)
+    code, _, stderr = await aspen("secure", ZONE, *options, "--parent", parent.address)
     assert code == 0
-    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in stdout
+    assert "the parent zone can get the DS record from `aspen zone ds example.com.`" in stderr
     code, stdout, stderr = await aspen("ds", ZONE)
     assert stdout.startswith("example.com. IN DS ")
     assert "when unsigned answers have expired from caches" in stderr  # it is too early
@@ -116,11 +116,11 @@ async def test_signed_zone_lifecycle(zone_node, parent, turn_clock):
     assert (await aspen("rollover", ZONE, "ksk"))[0] == 0
 
     parent.records[f"{ZONE}.", "DS"] = [stdout.partition(" DS ")[2].strip()]
-    assert f"({parent.address} still has the DS of key" in (await aspen("unsecure", ZONE))[1]
+    assert f"({parent.address} still has the DS of key" in (await aspen("unsecure", ZONE))[2]
     code, stdout, next_step = await aspen("ds", ZONE)  # a script must not submit the DS again
     assert (code, stdout) == (1, "")
     assert "once its parent zone has removed the DS" in next_step
-    assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[1]
+    assert "example.com. is not signed" in (await aspen("unsecure", ZONE, "--force"))[2]
 
 
 async def steps(*command: str) -> str:
@@ -157,19 +157,19 @@ async def test_key_seen_confirms_publication_by_another_provider(zone_node, turn
     await wait_for_status("no action is needed")
     await aspen("record", "add", "--zone", ZONE, "@", "DNSKEY", f"256 3 13 {86 * 'A'}==")
     assert await aspen("key-seen", ZONE) == (1, "", "aspen: no key is waiting for other providers\n")
-    assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[1]
-    code, stdout, _ = await aspen("key-seen", ZONE)
-    assert (code, "when every resolver has the new key, it starts signing the zone" in stdout) == (0, True)
+    assert f"run `aspen zone key-seen {ZONE}.`" in (await aspen("rollover", ZONE, "zsk"))[2]
+    code, _, stderr = await aspen("key-seen", ZONE)
+    assert (code, "when every resolver has the new key, it starts signing the zone" in stderr) == (0, True)
 
 
 async def test_wrong_ds_is_reported_everywhere(zone_node, parent):
     await aspen("secure", ZONE, "--parent", parent.address)
     parent.records[f"{ZONE}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
     code, stdout, stderr = await aspen("dnssec", ZONE, "--check-parent")
-    assert stdout.startswith(
+    assert stderr.startswith(
         f"Validators reject the zone, because {parent.address} has the DS of another key"
     )
-    assert (code, stderr.partition(" since ")[0]) == (0, "chain: bogus")
+    assert (code, "\nchain of trust\tbogus since " in stdout) == (0, True)
     code, stdout, _ = await aspen("check", ZONE)
     assert code == 1
     assert "validators reject the zone" in stdout
@@ -177,13 +177,13 @@ async def test_wrong_ds_is_reported_everywhere(zone_node, parent):
         assert (await NodeZones(client).dnssec(ZONE))["chain"]["state"] == "bogus"
 
     parent.rcode = SERVFAIL
-    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: bogus since ")
-    assert (await aspen("unsecure", ZONE, "--force"))[1].startswith("Validators reject the zone")
+    assert "chain of trust\tbogus since " in (await aspen("dnssec", ZONE, "--check-parent"))[1]
+    assert (await aspen("unsecure", ZONE, "--force"))[2].startswith("Validators reject the zone")
     parent.rcode = 0
-    assert "but the zone isn't signed" in (await aspen("dnssec", ZONE, "--check-parent"))[1]
+    assert "but the zone isn't signed" in (await aspen("dnssec", ZONE, "--check-parent"))[2]
     assert (await aspen("check", ZONE))[0] == 1
     parent.records.clear()
-    assert (await aspen("dnssec", ZONE, "--check-parent"))[2].startswith("chain: insecure since ")
+    assert "chain of trust\tinsecure since " in (await aspen("dnssec", ZONE, "--check-parent"))[1]
     assert (await aspen("check", ZONE))[0] == 0
 
 
@@ -200,5 +200,5 @@ async def test_ds_that_was_submitted_early_may_stay(zone_node, parent):
     await aspen("secure", ZONE, "--parent", parent.address)
     parent.records[f"{ZONE}.", "DS"] = [json.loads((await aspen("ds", ZONE, "--json"))[1])["ds"]]
     _, stdout, stderr = await aspen("dnssec", ZONE, "--check-parent")
-    assert stderr.startswith("chain: secure")
-    assert "already, leave it there" in stdout
+    assert "chain of trust\tsecure" in stdout
+    assert "already, leave it there" in stderr
