@@ -2,7 +2,7 @@
 
 A new cluster starts at the first level, and rises a moment later. So does one whose members have all just
 been upgraded. A request waits for that, but not for an operator. The wait is therefore counted once for
-all requests, and starts again only when a member announces a level.
+all requests, and starts again only when a member announces a level, or the leader changes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class LevelGate:
         self.update_level: Callable[[], Coroutine[Any, Any, None]] | None = None
         """Set by the node. It publishes this member's level and, on the leader, raises the cluster's."""
         self._level = FIRST_LEVEL
-        self._announced: dict[str, int] | None = None
+        self._announced: tuple[int, dict[str, int]] | None = None
         self._announced_at_s = 0.0
         self._node_context = copy_context()
 
@@ -36,10 +36,10 @@ class LevelGate:
             self._level = cluster_level(self._settings)
         return level <= self._level
 
-    async def require(self, level: int) -> None:
+    async def require(self, level: int, term: int) -> None:
         """Wait until the cluster has a level. Raises `LevelTooLow` if it is unlikely to reach it soon."""
         while not self.has(level):
-            announced = MEMBER_LEVELS.all(self._settings)
+            announced = term, MEMBER_LEVELS.all(self._settings)
             if announced != self._announced:
                 self._announced = announced
                 self._announced_at_s = time.monotonic()

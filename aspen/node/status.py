@@ -42,7 +42,7 @@ from aspen.problems.merge import member_labels
 from aspen.problems.report import Observation
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
-from aspen.state.level import DASHBOARDS
+from aspen.state.level import DASHBOARDS, cluster_level
 from aspen.telemetry.metrics import counter, gauge, gauges
 
 
@@ -178,6 +178,7 @@ class NodeStatus(Part):
             replacement=pending_replacement(
                 self._settings, roster, reachability.names, reachability.disk_faults
             ),
+            feature_level=cluster_level(self._settings) if self.node.proposer.freshness().has_data else 0,
             old_data_dir=str(find_archived_data(consensus.store.data_dir) or ""),
         )
 

@@ -22,7 +22,7 @@ const REFRESH_MS = 3_000;
 export const badgeKind = ({ severity }) => (severity === "critical" ? "bad" : "warn");
 
 /** @param {Problem} problem */
-export const stopsChanges = ({ code }) => code === "no_quorum" || code === "no_leader";
+export const stopsChanges = ({ code }) => ["no_quorum", "no_leader", "level_too_low"].includes(code);
 
 class ClusterProblems extends EventTarget {
   /** @type {ProblemList | null} */

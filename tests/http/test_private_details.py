@@ -46,13 +46,10 @@ async def test_zone_only_token_reaches_no_variant(node, only):
 
 
 @pytest.mark.parametrize("path", ["/v1/tokens/web", "/v1/grants/group:web"])
-async def test_zone_only_needs_one_zone_and_level_8(node, path):
+async def test_zone_only_needs_one_zone(node, path):
     for name in ("*", "", "example.com..internal"):
         assert (await node.send("PUT", path, {"read": [f"zone-only:{name}"]})).status == 400
     body = {"read": ["zone-only:example.com"]}
-    node.level = 7
-    assert "supports the resource" in (await node.send("PUT", path, body)).json["reason"]
-    node.level = 8
     assert (await node.send("PUT", path, body)).json["read"] == body["read"]
 
 

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from aspen.state.level import FIRST_LEVEL, cluster_level
+from aspen.state.level import BASE_LEVEL, FIRST_LEVEL, cluster_level
 from tests.support.e2e.clients import sign
+from tests.support.e2e.cluster import Cluster
 from tests.support.node_handle import NodeHandle
 from tests.support.real_node import real_node
 
@@ -36,3 +37,12 @@ async def test_first_request_waits_for_the_level(tmp_path, monkeypatch, method, 
         assert cluster_level(node.settings) == FIRST_LEVEL
         answer = await NodeHandle(node).send(method, path, body)
         assert answer.status == status, answer.body
+
+
+def test_member_that_never_starts_does_not_prevent_writes(tmp_path):
+    first, second, _ = Cluster(tmp_path, 3, workers=0)
+    with first, second:
+        for node in (first, second):
+            node.wait_ready()
+            assert node.status_field("feature_level") == BASE_LEVEL
+            assert node.request("PUT", "/v1/kv/key", b"value").status == 200

@@ -1,7 +1,6 @@
 // The list of the cluster's problems, as the overview and the Members tab show it.
 
 import { send } from "../api.js";
-import { memberName } from "../cluster/changes.js";
 import { dialog } from "../dialog.js";
 import { badge, h, loadingState, note, update } from "../dom.js";
 import { withQuery } from "../filters.js";
@@ -105,16 +104,6 @@ function verdictItem(kind, title, details) {
   return h("li", { class: "callout" }, h("p", null, badge(kind, h("strong", null, title)), " ", details));
 }
 
-/**
- * Say why there may be more problems, if there is a reason.
- * @param {ProblemList} list
- */
-function describeGaps({ not_checked: notChecked, is_filtered: isFiltered }) {
-  if (isFiltered) return `This covers only what the ${identity.principal} may read.`;
-  const names = notChecked.map(memberName).join(", ");
-  return names && `Members with an older version were not checked: ${names}.`;
-}
-
 /** @param {HTMLElement[]} items */
 const itemList = (items, label = "Needs attention") =>
   h("ul", { class: "attention", "aria-label": label }, items);
@@ -124,7 +113,7 @@ function render() {
   if (error)
     return itemList([verdictItem("bad", "The cluster’s state is unknown.", toSentence(error.message))]);
   if (!list) return loadingState();
-  const gaps = describeGaps(list);
+  const gaps = list.is_filtered && `This covers only what the ${identity.principal} may read.`;
   if (!list.problems.length) {
     const verdict = gaps
       ? verdictItem("off", "No problems were found.", gaps)

@@ -1,0 +1,97 @@
+"""What happens to a cluster whose release is older than the previous one (docs/how-to/upgrade.md)."""
+
+import pytest
+
+from aspen.state.level import BASE_LEVEL
+from tests.support.e2e.cluster import Cluster, started, wait_settled
+from tests.support.e2e.forked import run_aspen
+from tests.support.releases import last_release_below
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+
+RELEASE = last_release_below(BASE_LEVEL)
+ZONE_FILE = b"$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    cluster = Cluster(tmp_path, 3)
+    for node in cluster:
+        node.tree = RELEASE.tree()
+    with started(cluster):
+        wait_settled(*cluster)
+        assert cluster.node(1).request("POST", "/v1/zones/old.example/import", ZONE_FILE).status == 200
+        cluster.wait_caught_up()
+        yield cluster
+
+
+def restart(node, tree=None):
+    assert node.stop() == 0
+    node.tree = tree
+    node.start()
+    node.wait_responding()
+
+
+def write(node):
+    return node.request("PUT", "/v1/kv/key", b"value", timeout_s=20)
+
+
+def wait_writable(*nodes):
+    for node in nodes:
+        node.wait_ready()
+        assert write(node).status == 200
+        assert node.dig("ns1.old.example", "A").answer
+
+
+def assert_read_only(node, old_nodes):
+    def names_old_members():
+        problems = node.request("GET", "/v1/problems").json["problems"]
+        summary = "".join(each["summary"] for each in problems if each["code"] == "level_too_low")
+        return {each for each in (1, 2, 3) if f"node {each} (" in summary} == {n.node_id for n in old_nodes}
+
+    wait_until(names_old_members, f"{node} names the members to upgrade")
+    refused = run_aspen("kv", "set", "key", "value", "--addr", node.addr)
+    assert refused.returncode == 4
+    assert f"at feature level {RELEASE.level}, but needs level {BASE_LEVEL}: upgrade node" in refused.stderr
+    assert f"at feature level {RELEASE.level}" in run_aspen("cluster", "status", "--addr", node.addr).stderr
+    assert [node.probe(path).status for path in ("/readyz", "/readyz?for=dns")] == [503, 200]
+    assert node.dig("ns1.old.example", "A").answer
+    assert node.request("GET", "/v1/zones/old.example").status == 200
+
+
+def test_node_by_node_stops_writes_on_upgraded_nodes_until_the_last_one(cluster):
+    first, second, third = cluster
+    restart(first)
+    assert_read_only(first, [second, third])
+    assert write(second).status == 200
+
+    restart(first, RELEASE.tree())  # The way back is still open.
+    wait_writable(first)
+
+    restart(first)
+    restart(second)
+    assert_read_only(second, [third])
+
+    assert third.stop() == 0
+    wait_writable(first, second)
+    third.start()
+    third.wait_responding()
+    wait_until(lambda: "too old" in run_aspen("problems", "--addr", first.addr).stdout, "it is reported")
+
+    restart(third)
+    wait_writable(*cluster)
+    cluster.wait_same_state()
+
+
+def test_all_at_once_needs_only_a_majority(cluster):
+    first, second, third = cluster
+    for node in cluster:
+        assert node.stop() == 0
+        node.tree = None
+    first.start()
+    second.start()
+    wait_writable(first, second)
+    third.start()
+    wait_writable(third)
+    cluster.wait_same_state()
