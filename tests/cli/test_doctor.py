@@ -217,13 +217,15 @@ def test_nat_relay_must_accept_the_cluster_secret(doctor, tmp_path):
 # --- a running node ---------------------------------------------------------------------------
 
 MEMBERS = [{"node_id": n, "endpoint_id": str(n), "addresses": [f"192.0.2.{n}:7300"]} for n in (1, 2)]
-TWO = {"endpoint_id": "2", "path": "direct", "connections": [{"rtt_ms": 1.5}], "addresses": []}
+TWO = {"endpoint_id": "2", "path": "direct", "connections": [{"rtt_ms": 1.5, "tcp": False}], "addresses": []}
 
 
 def describe(node, status=(), peers=(), **health: str) -> None:
     """Make the fake node report a healthy state, apart from the given overrides."""
     status = {"node_id": 1, "endpoint_id": "1", "members": MEMBERS, "refusals": {}, **dict(status)}
+    status.setdefault("recent_refusals", list(status["refusals"]))
     peers = {"neighbours": 1, "refused": {}, "peers": [TWO], **dict(peers)}
+    peers.setdefault("recent_refusals", list(peers["refused"]))
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
     node.documents["/v1/problems"] = {"problems": [], "not_checked": []}
