@@ -73,7 +73,7 @@ def test_invalid_configuration(doctor, closed):
     assert doctor('cookie = "secret"\nheartbeat_interval_ms = 0').count(" configuration: ") == 2
     assert_only(doctor("nod_id = 1", "--addr", closed).partition("\n")[2], "problem node: ")
     shown = aspen("doctor", "aspen.toml", "--addr", closed, code=1)
-    assert re.search(r"✗ configuration.*did you mean node_id\?.*2 problems", shown.stdout, re.S)
+    assert re.search(r"✗ configuration.*did you mean node_id\?.*2 problems", shown.stderr, re.S)
 
 
 def test_failed_resolver_leaves_the_json_intact(doctor):

@@ -212,12 +212,12 @@ def test_dig_answers_as_another_client(variant):
     assert ";; view: internal (10.0.0.0/8)" in sh("dig missing.example.com --as 10.0.0.7", 3)
 
 
-def test_dig_prints_the_steps_on_a_terminal_or_when_asked(variant):
+def test_dig_prints_the_steps_as_comments(variant):
     line = "dig www.example.com --as 10.0.0.7"
     step = f";; 3. the client sees the variant {VARIANT}, which overrides these records"
-    assert step in on_terminal(*line.split())
-    assert step in sh(f"{line} --explain")
-    assert "variant" not in sh(line) + sh(f"{line} --json") + on_terminal(*line.split(), "+short")
+    assert step in sh(line)
+    assert step in sh(f"{line} +short --explain")
+    assert "variant" not in sh(f"{line} --json") + on_terminal(*line.split(), "+short")
     assert json.loads(sh(f"{line} --json --explain"))["steps"][2]["subject"] == VARIANT
     sh("dig www.example.com --explain", 2, "--as ADDRESS")
 

@@ -156,7 +156,7 @@ def test_top_command_prints_rows_or_json(site):
     assert site.run("queries top --zone b.test --last 1d").splitlines() == [
         "list\tcount\taccuracy\tkey\trcode\tshare\tclient name",
         "Names\t1\texact\tother.b.test.\t\t100%",
-        f"Clients\t1\texact\t{INSIDER}\t\t100%",
+        f"Clients\t1\texact\t{INSIDER}\t\t100%\tprivate.example.",
         "Names that don't exist\t1\texact\tother.b.test.\t\t100%",
         "Zones\t1\texact\tb.test.\t\t100%",
         "Types\t1\texact\tA\t\t100%",

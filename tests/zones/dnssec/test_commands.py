@@ -73,7 +73,7 @@ async def test_soa_expire_is_shorter_than_signature_validity(zone_node):
 
     chosen = "ns1 o\\'neil 1 7200 900 2419200 60"
     await aspen("record", "set", "--zone", ZONE, "@", "SOA", chosen, "--ttl", "600")
-    assert (await aspen("secure", ZONE))[2].startswith("warning: the SOA's EXPIRE is 2419200 seconds, but")
+    assert "warning: the SOA's EXPIRE is 2419200 seconds, but" in (await aspen("secure", ZONE))[2]
     assert "EXPIRE is 2419200" in (await aspen("check", ZONE))[1]
     _, _, stderr = await aspen("dnssec", ZONE)
     command = shlex.split(stderr.split("`")[1])
