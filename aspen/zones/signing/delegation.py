@@ -47,18 +47,20 @@ class _Member(msgspec.Struct, frozen=True):
 _MEMBERS: Final = SettingKind(PROCESS_LABELS.prefix, json_codec(_Member))
 
 
-def member_origins(zones: LmdbZones) -> frozenset[bytes] | None:
-    """Return the origins that any member serves, or None while a member is too old to delegate them."""
-    origins: set[bytes] = set()
-    for member in _MEMBERS.all(LmdbSettings(zones.store)).values():
-        if member.config is None or not member.config.delegates_origins:
-            return None
-        origins |= member.config.served_origins
-    return frozenset(origins)
+def member_origins(zones: LmdbZones) -> frozenset[bytes]:
+    """Return the origins that any member serves."""
+    configs = (member.config for member in _MEMBERS.all(LmdbSettings(zones.store)).values())
+    return frozenset(origin for config in configs if config for origin in config.served_origins)
+
+
+def may_delegate_origins(zones: LmdbZones) -> bool:
+    """Return False while a member is so old that, as the leader, it would remove their delegations."""
+    members = _MEMBERS.all(LmdbSettings(zones.store)).values()
+    return all(member.config is not None and member.config.delegates_origins for member in members)
 
 
 def origins_below(zones: LmdbZones, apex: bytes) -> list[bytes]:
-    return [origin for origin in member_origins(zones) or () if relative_to(origin, apex)]
+    return [origin for origin in member_origins(zones) if relative_to(origin, apex)]
 
 
 def signed_origin_above(zones: LmdbZones, name: bytes, origins: Collection[bytes]) -> bytes | None:
@@ -112,7 +114,7 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
             return False
         info = zones.info(child)
         if info is None:
-            if not zone.settings.enabled and child in origins_below(zones, apex):
+            if not zone.settings.enabled and may_delegate_origins(zones):
                 return False  # It gets its delegation once the zone is enabled.
         elif not (info.settings.enabled and zone.settings.enabled):
             return False  # It gets its delegation once both zones are enabled.
