@@ -197,7 +197,13 @@ class Clients:
             yield Group(())
 
     def lookup_for(self, alias: Alias) -> AudienceLookup:
-        return AudienceLookup(self, Viewpoint.of(self.zones.get(alias.apex), alias), self.context)
+        return self.lookup(Viewpoint.of(self.zones.get(alias.apex), alias), self.context)
+
+    def lookup(self, viewpoint: Viewpoint, context: AnswerContext) -> AudienceLookup:
+        """A public record gets the members' private addresses only in a cluster that has no others."""
+        if context.members.public.blocks and self.audience(viewpoint).is_public:
+            context = context._replace(members=context.members.public)
+        return AudienceLookup(self, viewpoint, context)
 
 
 class AudienceLookup(NamedTuple):
