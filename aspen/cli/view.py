@@ -90,8 +90,6 @@ def delete(nodes: WritingNodes, name: Name, publish: Publish = False) -> None:
     """Delete a view. Delete its variants first, with `aspen zone delete`. Exits 3 if it does not exist."""
     result = nodes.call_zones(lambda zones: zones.delete_view(name, publish=publish))
     nodes.show(result, f"deleted view {result['name']}")
-    for warning in result.get("warnings", ()):
-        warn(warning)
 
 
 def _split(values: list[str] | None) -> list[str] | None:

@@ -94,10 +94,6 @@ class Addresses:
         """Whether the set has more than half of all IPv4 addresses."""
         return 2 * (self & Addresses(((0, _IPV6_START),))).size > _IPV6_START
 
-    @property
-    def has_real_clients(self) -> bool:
-        return not all(map(_is_unused, self._networks()))
-
     def split(self) -> list[Addresses]:
         """Return the contiguous parts of the set."""
         return [Addresses((span,)) for span in self.ranges]

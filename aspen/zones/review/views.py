@@ -25,10 +25,3 @@ class ReviewedViews:
         async with Review(self._zones, reader).of_views() as findings:
             change = await self._admin.change(name, edit)
         return change._replace(warnings=(*change.warnings, *as_view_warnings(findings)))
-
-    async def delete(self, name: str, reader: Reader = ADMINISTRATOR) -> tuple[str, ...]:
-        """Delete a view, and return the warnings."""
-        await self._proposer.barrier(Consistency.CONSISTENT)
-        async with Review(self._zones, reader).of_views() as findings:
-            await self._admin.delete(name)
-        return tuple(as_view_warnings(findings))

@@ -72,9 +72,8 @@ class ViewList(msgspec.Struct):
     views: list[ViewDetails]
 
 
-class ViewDeleted(msgspec.Struct, omit_defaults=True):
+class ViewDeleted(msgspec.Struct):
     name: str
-    warnings: tuple[str, ...] = ()
 
 
 class MatchedView(msgspec.Struct):
@@ -125,10 +124,10 @@ class ViewRoutes:
         details = msgspec.structs.asdict(self._details(name, change.definition))
         return ViewStored(**details, created=change.created, warnings=change.warnings)
 
-    async def delete(self, call: Call, name: str) -> ViewDeleted:
-        if has_taken_effect():
-            return ViewDeleted(name, ())
-        return ViewDeleted(name, await self._reviewed.delete(name, reader_for(call.caller)))
+    async def delete(self, _call: Call, name: str) -> ViewDeleted:
+        if not has_taken_effect():
+            await self._admin.delete(name)
+        return ViewDeleted(name)
 
     def _details(self, name: str, definition: ViewDefinition) -> ViewDetails:
         zones = tuple(map(name_to_text, self._admin.zones(name)))

@@ -135,8 +135,7 @@ export async function mount(root, { signal }) {
       await send("PUT", viewRoute(view.name), { networks, keys, secondaries }, { repeatable: true });
       await finish(`Restored the view ${view.name}.`);
     };
-    const sentences = [`Deleted the view ${view.name}.`, ...(deleted.warnings ?? []).map(toSentence)];
-    await finish(sentences.join(" "), { undo, kind: deleted.warnings ? "warn" : "well" });
+    await finish(`Deleted the view ${view.name}.`, { undo });
   }
 
   await load();
