@@ -157,7 +157,7 @@ def test_top_command_prints_rows_or_json(site):
         "list\tcount\taccuracy\tkey\trcode\tshare\tclient name",
         "Names\t1\texact\tother.b.test.\t\t100%",
         f"Clients\t1\texact\t{INSIDER}\t\t100%\tprivate.example.",
-        "Names that don't exist\t1\texact\tother.b.test.\t\t100%",
+        "Names that don't exist\t1\texact\tother.b.test.\tNXDOMAIN\t100%",
         "Zones\t1\texact\tb.test.\t\t100%",
         "Types\t1\texact\tA\t\t100%",
         "Response codes\t1\texact\tNXDOMAIN\t\t100%",

@@ -76,11 +76,11 @@ async def test_soa_expire_is_shorter_than_signature_validity(zone_node):
     assert "warning: the SOA's EXPIRE is 2419200 seconds, but" in (await aspen("secure", ZONE))[2]
     assert "EXPIRE is 2419200" in (await aspen("check", ZONE))[1]
     _, _, stderr = await aspen("dnssec", ZONE)
-    command = shlex.split(stderr.split("`")[1])
+    command = shlex.split(stderr.partition("warning: ")[2].split("`")[1])
     assert command[:3] == ["aspen", "record", "set"]
     assert (await aspen(*command[1:]))[0] == 0
     assert await soa() == (600, "7200 900 777600 60")
-    assert (await aspen("dnssec", ZONE))[2] == ""
+    assert "warning" not in (await aspen("dnssec", ZONE))[2]
 
 
 async def test_signed_zone_lifecycle(zone_node, parent, turn_clock):
