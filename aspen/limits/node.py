@@ -145,7 +145,7 @@ SHARED_SETTINGS_NUMBER: Final = 10**12
 SHARED_SETTINGS_ATTEMPTS: Final = 8
 # How many keys and packets `aspen config set` reads at most, to say what a value would publish or delete.
 SHARED_SETTINGS_KEYS_READ: Final = 100
-SHARED_SETTINGS_PACKETS_READ: Final = 100_000
+SHARED_SETTINGS_PACKETS_READ: Final = 2_000
 # How long `aspen config` waits for a member to apply the latest change, and for its whole answer.
 SHARED_SETTINGS_CATCH_UP_MS: Final = 1_500
 SHARED_SETTINGS_MEMBER_TIMEOUT_MS: Final = 2_500

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from aspen import limits
 from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS
-from aspen.base.tasks import Pace
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.audience import EVERYONE, Audience
@@ -46,7 +45,7 @@ class MemberChange(NamedTuple):
     after: ClusterBootstrapConfig
 
 
-async def check_effects(
+def check_effects(
     node: NodeBase, members: Sequence[MemberChange], alias_origins: Collection[bytes], *, force: bool
 ) -> None:
     """Raise `InputError` or `ZoneError` if the change is unsafe. ALIAS records need `alias_origins`."""
@@ -61,7 +60,7 @@ async def check_effects(
         # The leader applies the most generous value among the voters.
         voters = [member for member in members if member.is_voter]
         needed = (old_origins - new_origins).intersection(alias_origins)
-        loss = _evictions(node, voters) or await _expiries(node, voters) or _orphaned_aliases(needed)
+        loss = _evictions(node, voters) or _expiries(node, voters) or _orphaned_aliases(needed)
         if loss:
             raise FieldError("force", with_advice(loss, ": add --force to allow that"))
 
@@ -133,7 +132,7 @@ def _evictions(node: NodeBase, voters: Sequence[MemberChange]) -> str:
     return ""
 
 
-async def _expiries(node: NodeBase, voters: Sequence[MemberChange]) -> str:
+def _expiries(node: NodeBase, voters: Sequence[MemberChange]) -> str:
     """Count the packets that a shorter retention has expired by the leader's next run."""
     old_s = max(voter.before.pkarr.retention_secs for voter in voters)
     new_s = max(voter.after.pkarr.retention_secs for voter in voters)
@@ -141,25 +140,17 @@ async def _expiries(node: NodeBase, voters: Sequence[MemberChange]) -> str:
     new_cutoff_ms = node.cluster_clock.cutoff_ms(new_s * 1_000) + limits.PKARR_EXPIRE_MAX_MS
     if new_s >= old_s or not node.packets.has_expired(new_cutoff_ms, tombstones_before_ms=0):
         return ""
-    count = 0
-    read = 0
-    last_key = b""
-    pace = Pace()
     # Keys are random, so the first ones are a fair sample of a large store.
-    while read < limits.SHARED_SETTINGS_PACKETS_READ:
-        with pace:
-            records = node.packets.records(last_key, limits.PKARR_EVICTION_PAGE)
-        if not records:
-            break
-        live = (record for record in records if not record.tombstone)
-        count += sum(old_cutoff_ms <= record.received_at_ms < new_cutoff_ms for record in live)
-        read += len(records)
-        last_key = records[-1].public_key
-        await pace.throttle()
-    if not count:
-        return ""
+    sample = node.packets.records(b"", limits.SHARED_SETTINGS_PACKETS_READ)
+    live = (record for record in sample if not record.tombstone)
+    count = sum(old_cutoff_ms <= record.received_at_ms < new_cutoff_ms for record in live)
     total = node.packets.count()
-    amount = f"about {count * total // read}" if read < total else str(count)
+    if len(sample) < total:
+        amount = f"about {count * total // len(sample)}" if count else "a few"
+    elif count:
+        amount = str(count)
+    else:
+        return ""
     return f"pkarr.retention_secs would delete {amount} of the {total} stored packets within a minute"
 
 

@@ -99,7 +99,6 @@ async def test_value_that_deletes_packets_needs_force(node, client, monkeypatch)
     await publish_packets(node, 6)
     assert "up to 4 of the 6" in await refusal(client.set_config({"max_packets": 2}), "force")
     assert "delete 6 of the 6" in await refusal(client.set_config({"retention_secs": 14}), "force")
-    set_limit(monkeypatch, "PKARR_EVICTION_PAGE", 2)
     set_limit(monkeypatch, "SHARED_SETTINGS_PACKETS_READ", 2)
     assert "about 6 of the 6" in await refusal(client.set_config({"retention_secs": 14}), "force")
     await client.set_config({"max_packets": 6, "retention_secs": 3_600, "max_mib": 1})
@@ -107,6 +106,14 @@ async def test_value_that_deletes_packets_needs_force(node, client, monkeypatch)
 
     await asyncio.to_thread(aspen, "config", "set", "max_packets", "2", "--force", "--addr", url_of(node))
     await eventually(lambda: node.packets.count() == 2)
+
+
+async def test_retention_needs_force_even_if_the_sample_has_no_old_packet(node, client, monkeypatch):
+    await publish_packets(node, 3)
+    first = node.packets.records(b"", 1)[0]
+    fresh = first._replace(received_at_ms=first.received_at_ms + 3_600_000)
+    monkeypatch.setattr(node.packets, "records", lambda _after, _limit: [fresh])
+    assert "a few of the 3" in await refusal(client.set_config({"retention_secs": 14}), "force")
 
 
 async def test_size_limit_that_deletes_packets_needs_force(node, client, monkeypatch):
