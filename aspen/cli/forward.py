@@ -62,7 +62,7 @@ def set_forward(
 async def _check_new_rules(zones: NodeZones, suffixes: Sequence[str], view: str, if_absent: bool) -> None:
     """Refuse the rules before any of them is stored, unless all of them can be."""
     existing = {(rule["suffix"], rule["view"]) for rule in await zones.forwards()}
-    wanted = {(f"{suffix.lower()}.", view.lower()) for suffix in suffixes}
+    wanted = {(f"{suffix.lower().removesuffix('.')}.", view.lower()) for suffix in suffixes}
     if if_absent and (taken := existing & wanted):
         raise already_exists(f"a rule for {min(taken)[0]}", "aspen forward set")
     if len(existing | wanted) > limits.FORWARD_RULE_COUNT:

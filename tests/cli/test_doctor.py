@@ -224,7 +224,7 @@ def describe(node, status=(), peers=(), **health: str) -> None:
     """Make the fake node report a healthy state, apart from the given overrides."""
     status = {"node_id": 1, "endpoint_id": "1", "members": MEMBERS, "refusals": {}, **dict(status)}
     status.setdefault("recent_refusals", list(status["refusals"]))
-    peers = {"neighbours": 1, "refused": {}, "peers": [TWO], **dict(peers)}
+    peers = {"neighbours": 1, "refused": {}, "peers": [TWO], "failed_hosts": [], **dict(peers)}
     peers.setdefault("recent_refusals", list(peers["refused"]))
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}

@@ -74,7 +74,7 @@ async def test_admin_token_is_required_on_any_listener(nodes, listen):
 @pytest.mark.parametrize("listen", [LOOPBACK, ALL_INTERFACES])
 async def test_admin_listener_takes_the_routes_off_the_public_one(nodes, listen):
     node = await nodes.start(http_addr=listen, admin_addr=LOOPBACK)
-    assert (await node.get(STATUS)).error == (404, "not_found")
+    assert (await node.get(STATUS)).error == (404, "no_admin_routes")
     for path in (STATUS, "/healthz"):
         assert (await Client(node.admin_address).get(path)).status == 200
 

@@ -100,7 +100,7 @@ def test_proxied_requests_never_get_admin_access(request, name, as_root):
             method = "PUT" if path == denied else "GET"
             body = b"x" if method == "PUT" else b""
             response = http_request(port, method, path, body, {"Host": "localhost"})
-            expected = (404, "not_found") if looks_like_root else (403, "no_operator")
+            expected = (404, "no_admin_routes") if looks_like_root else (403, "no_operator")
             assert (response.status, response.json["error"]) == expected, (method, path)
 
 
