@@ -80,8 +80,16 @@ def signed_reply(node: NodeProcess, name: str, zone: str, rrtype: str) -> dns.me
     return dns.query.udp(query, HOST, 30, node.dns_port, source=source)
 
 
+def with_current_names(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Rename the field `way`, which releases send in place of `source` or beside it."""
+    return [
+        {"source": entry.get("way")} | {name: value for name, value in entry.items() if name != "way"}
+        for entry in entries
+    ]
+
+
 def history(node: NodeProcess) -> list[dict[str, Any]]:
-    return call(node, "GET", f"zones/{EDITED}/history")["changes"]
+    return with_current_names(call(node, "GET", f"zones/{EDITED}/history")["changes"])
 
 
 def audit_log(node: NodeProcess) -> list[dict[str, Any]]:
@@ -90,7 +98,7 @@ def audit_log(node: NodeProcess) -> list[dict[str, Any]]:
 
 def delegation_entries(node: NodeProcess) -> list[dict[str, Any]]:
     changes = call(node, "GET", f"zones/{PARENT}/history?delegations=true")["changes"]
-    return [change for change in changes if change["source"] == "delegation"]
+    return [change for change in with_current_names(changes) if change["source"] == "delegation"]
 
 
 def fingerprint(node: NodeProcess) -> str:
@@ -373,7 +381,7 @@ class OldCluster(Cluster):
                 assert [rule["suffix"] for rule in rules] == [f"{FORWARDED}."]
             if self.has_delegation_entries:
                 for now, then in zip(delegation_entries(node), self._delegation_entries, strict=True):
-                    assert now.items() >= then.items()
+                    assert now.items() >= then.items(), (now, then)
             if self.has_supplied_secrets:
                 call(node, "GET", "queries/top", token=f"supplied.{SUPPLIED_SECRET}")
             if self.has_idempotent_requests:
@@ -398,5 +406,4 @@ class OldCluster(Cluster):
         assert [entry["by"] for entry in new] == ["token editor"] * len(self.edits)
         assert before
         for now, then in zip(old, before, strict=True):
-            assert now.items() >= then.items()
-            assert now["source"] == then.get("source", then.get("way"))
+            assert now.items() >= then.items(), (now, then)
