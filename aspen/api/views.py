@@ -12,8 +12,8 @@ from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.ports import Consistency
 from aspen.zones.edit.commit import ZoneCommitter
+from aspen.zones.edit.views import ViewAdmin, ViewChange
 from aspen.zones.review.views import ReviewedViews
-from aspen.zones.variants.views import ViewAdmin, ViewChange
 
 
 @runs_in_home_loop

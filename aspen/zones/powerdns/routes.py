@@ -36,6 +36,7 @@ from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import apex_records, operations, representations, swagger
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.metadata_routes import MetadataRoutes
@@ -51,7 +52,6 @@ from aspen.zones.routes.routes import send_zone
 from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names
 from aspen.zones.secondary.transfer_client import TransferClient
 from aspen.zones.user_zone import UserRRset, UserZone
-from aspen.zones.variants.views import ViewAdmin
 
 _RECORD_OPERATIONS: Final = (operations.CHANGE, operations.NOTIFY, operations.RECTIFY)
 """The writes that require only the permission to change some records. PowerDNS clients send NOTIFY and

@@ -18,10 +18,10 @@ from aspen.operations import Operation
 from aspen.state.idempotency.attempt import has_taken_effect, require_same_setting
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.zones.tsig_keys import TsigKeys, delete_key, put_key
+from aspen.zones.edit.views import require_key_unused
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.representations import parse_key_id, tsig_key
 from aspen.zones.powerdns.requests import PowerDnsTsigKey, decode_body
-from aspen.zones.variants.views import require_key_unused
 
 
 class TsigRoutes:

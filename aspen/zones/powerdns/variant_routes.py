@@ -26,10 +26,10 @@ from aspen.state.zones.variant_reader import in_view
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import record_changes, zone_settings
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.requests import PowerDnsZone, decode_body, request_author
-from aspen.zones.variants.views import ViewAdmin
 
 _PLACEHOLDER_SERIAL: Final = 1
 

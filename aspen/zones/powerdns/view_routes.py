@@ -20,10 +20,10 @@ from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import operations
 from aspen.zones.powerdns.requests import PowerDnsNetwork, PowerDnsViewMember, decode_body
 from aspen.zones.powerdns.variant_routes import VariantRoutes
-from aspen.zones.variants.views import ViewAdmin
 
 
 class ViewRoutes:

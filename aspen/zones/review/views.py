@@ -7,9 +7,9 @@ from collections.abc import Callable
 from aspen.dns.zones.views import ViewDefinition
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.reader import LmdbZones
+from aspen.zones.edit.views import ViewAdmin, ViewChange
 from aspen.zones.review.change import Review, as_view_warnings
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
-from aspen.zones.variants.views import ViewAdmin, ViewChange
 
 
 class ReviewedViews:

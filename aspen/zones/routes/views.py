@@ -29,11 +29,11 @@ from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
+from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.lookup.steps import LookupStep, describe_query
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.review.views import ReviewedViews
 from aspen.zones.routes.callers import reader_for
-from aspen.zones.variants.views import ViewAdmin
 
 
 class ViewInput(msgspec.Struct, forbid_unknown_fields=True):

@@ -1,1 +1,1 @@
-"""Views, and the changes to their variants."""
+"""The changes to the variants of zones."""
