@@ -245,6 +245,9 @@ CAUSES = {
     "store_damaged": _damaged_store,
     "repairs_repeated": _repeated_repairs,
     "data_split": lambda scene: patch.object(scene.victim._replication.divergence, "is_split", True),
+    "level_too_low": lambda scene: patch.object(
+        scene.victim.cluster_proposer.level_gate, "has", lambda _: False
+    ),
     "settings_differ": _other_origin,
     "backups_stopped": _old_backups,
     "work_overdue": _reading(leader_tasks._check_tasks, _OVERDUE),

@@ -21,9 +21,6 @@ from aspen.state.level import LEVEL, cluster_level
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import TableStore
 
-_FIRST_LEVEL_WITH_INCARNATIONS = 6
-"""A newer leader doesn't trust the level of a member below this one, which publishes no incarnation."""
-
 
 @dataclass(frozen=True)
 class Stored:
@@ -115,8 +112,7 @@ def _lacking_currency(reports: list[Report]) -> str:
 def _can_raise_level(reports: list[Report]) -> bool:
     running = {report.status["node_id"] for report in reports}
     members = {member["node_id"] for report in reports for member in report.status["members"]}
-    levels = {report.supported_level for report in reports}
-    return members <= running and (len(levels) == 1 or min(levels) >= _FIRST_LEVEL_WITH_INCARNATIONS)
+    return members <= running
 
 
 def _lacking_writes(reports: list[Report]) -> str:
