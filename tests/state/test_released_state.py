@@ -23,6 +23,36 @@ from tests.support.state.golden_log import WORKLOADS, Log, tag_of
 from tests.support.state.workloads_random import mixed_commands
 
 GOLDEN = read_digests()
+ADDED_AT_LEVEL = {
+    2: ("ZoneEdit", "ZoneChunk", "PacketReplace"),
+    3: (
+        "ZoneSignedDiff",
+        "ZoneSign",
+        "ZonePresigned",
+        "ZoneUnsign",
+        "ZoneSetPrimaries",
+        "ZoneRefresh",
+        "ZoneSecondaryStatus",
+    ),
+    4: ("PacketsPut",),
+    5: ("ZoneAttributed", "ZoneRestore", "ZoneTrimHistory"),
+    6: ("ClockRewind", "PacketsFrom", "PacketsEvict"),
+    7: (
+        "LeaseCheckpoint",
+        "ZoneLayers",
+        "ZoneAddSecondary",
+        "ZoneReconfigure",
+        "ZoneConfirm",
+        "ZoneCatalogMember",
+        "Audited",
+        "AuditMembership",
+        "AuditTrim",
+        "SettingsSwap",
+    ),
+    8: ("ZoneNsec3Chunk", "ZoneRestrictedMember"),
+    9: ("Idempotent", "Conditional"),
+}
+"""The command types between the first level and `BASE_LEVEL`, which `LEVELS` doesn't list."""
 LOGS = list(WORKLOADS)
 
 
@@ -39,9 +69,15 @@ def test_every_digest_has_a_log():
 
 
 @pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
-def test_command_type_has_a_digest_of_a_release(kind):
-    makers = {release.name for release in releases_with(level=LEVELS.get(kind, FIRST_LEVEL))} or {UNRELEASED}
-    tags = {tag for each in GOLDEN.values() if each.release in makers for tag in each.digests.tags.split(",")}
+def test_command_type_has_a_digest_of_its_release(kind):
+    old_level = next(
+        (level for level, names in ADDED_AT_LEVEL.items() if kind.__name__ in names), FIRST_LEVEL
+    )
+    releases = releases_with(level=LEVELS.get(kind, old_level))
+    release = releases[0].name if releases else UNRELEASED
+    tags = {
+        tag for each in GOLDEN.values() if each.release == release for tag in each.digests.tags.split(",")
+    }
     assert str(tag_of(kind)) in tags, "Add a golden log in which it succeeds: see docs/contributing.md."
 
 
