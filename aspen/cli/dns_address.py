@@ -19,9 +19,9 @@ def choose_dns_address(api_host: str, dns: DnsStatus, ip_version: int | None = N
     A node on this machine often has its admin routes on loopback, and DNS on other addresses. The addresses
     that a remote node has bound may be behind a NAT, so the host of its URL is the better choice.
     """
-    bound = filter(None, map(split_host_port, dns.get("addresses", ())))
+    bound = filter(None, map(split_host_port, dns["addresses"]))
     preferred = ((host, port) for host, port in bound if ip_version == (6 if ":" in host else 4))
-    host, port = next(preferred, (dns.get("host") or api_host, dns["port"]))
+    host, port = next(preferred, (dns["host"], dns["port"]))
     if host in _WILDCARD_HOSTS or not is_loopback(api_host):
         return api_host, port
     return host, port

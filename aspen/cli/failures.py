@@ -156,7 +156,7 @@ def _hint(error: AspenError) -> str:
                 "Check the result before you use a new key."
             )
         case ClientError(code="bad_query" | "bad_json") if re.search(_UNKNOWN_INPUT, str(error)):
-            return "The node probably runs an older version without this feature: upgrade all members first."
+            return "Check the spelling. If it is right, the node runs an older version without this feature."
         case ClientError(code="certificate"):
             return "Aspen trusts the system CAs and those in the file named by SSL_CERT_FILE."
         case ClientError(code="no_right"):  # The token lacks a permission.

@@ -219,16 +219,17 @@ def _run(
 
     report = nodes.call_async(action)
     nodes.show(msgspec.to_builtins(report), lambda: _print_report(report))
+    for line in ["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report):
+        nodes.note(line)
     if not report.ok:
         nodes.note(verdict(report.findings))
         raise SystemExit(Exit.FAILED)
 
 
 def _print_report(report: MigrationReport) -> None:
-    outcome = ["Dry run: nothing was changed."] if report.dry_run else _comparison_lines(report)
     _print_lines(action_lines(report.findings))
     _print_moved(report)
-    _print_lines([*_difference_lines(report), *outcome, *remark_lines(report.findings)])
+    _print_lines([*_difference_lines(report), *remark_lines(report.findings)])
 
 
 def _print_moved(report: MigrationReport) -> None:

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from aspen.cli.common import Nodes, print_table, printable
-from aspen.cli.durations import format_age
 from aspen.cli.failures import Exit
 from aspen.cli.table import pluralize
 
@@ -29,7 +28,7 @@ def problems(nodes: Nodes) -> None:
     import msgspec
 
     listed = nodes.call(lambda client: client.problems())
-    nodes.show(msgspec.to_builtins(listed), lambda: _print_problems(listed))
+    nodes.show(msgspec.to_builtins(listed), lambda: _print_problems(nodes, listed))
     for omission in omissions(listed):
         nodes.note(printable(f"Not checked: {omission}."))
     if listed.problems:
@@ -42,19 +41,18 @@ def omissions(listed: ProblemList) -> Iterator[str]:
         yield "whatever this token may not read (a token that reads `cluster` learns of every problem)"
 
 
-def _print_problems(listed: ProblemList) -> None:
-    """In a pipe, print a table, or nothing if there are no problems, so that cron mails only bad news."""
-    if not sys.stdout.isatty():
-        if listed.problems:
-            print_table(None, _COLUMNS, [_row(problem) for problem in listed.problems])
-        return
-    for problem in listed.problems:
-        age = format_age(max(0, time.time_ns() // 1_000_000 - problem.since_ms))
-        _print_wrapped(problem.summary, label=problem.severity)
-        _print_wrapped(f"{problem.code}, since {_format_since(problem)} UTC ({age})")
-        _print_wrapped(f"→ {problem.remedy}")
-        print()
-    print(pluralize(len(listed.problems), "problem") if listed.problems else "No problems.")
+def _print_problems(nodes: Nodes, listed: ProblemList) -> None:
+    """Without problems, a pipe gets nothing, so that cron mails only bad news."""
+    rows = [_row(problem) for problem in listed.problems]
+    if sys.stdout.isatty():  # The summary and the remedy are too long for columns.
+        for severity, code, subject, since, summary, remedy in rows:
+            _print_wrapped(f"{code}  {subject}  since {since} UTC", label=severity)
+            _print_wrapped(summary)
+            _print_wrapped(f"→ {remedy}")
+            print()
+        nodes.note(pluralize(len(rows), "problem") if rows else "No problems.")
+    elif rows:
+        print_table(None, _COLUMNS, rows)
 
 
 def _print_wrapped(text: str, label: str = "") -> None:
@@ -70,8 +68,5 @@ def _print_wrapped(text: str, label: str = "") -> None:
 
 def _row(problem: ClusterProblem) -> tuple[str, ...]:
     subject = problem.subject.name or problem.subject.kind
-    return problem.severity, problem.code, subject, _format_since(problem), problem.summary, problem.remedy
-
-
-def _format_since(problem: ClusterProblem) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(problem.since_ms // 1_000))
+    since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(problem.since_ms // 1_000))
+    return problem.severity, problem.code, subject, since, problem.summary, problem.remedy

@@ -776,7 +776,7 @@ class NodeZones:
     def progress(self, zone: str) -> responses.ZoneProgress | None:
         """Return how far the zone's import, transfer or signing has come, or None if none is running.
 
-        Ask the node that got the request. Other nodes, and older ones, report only the phase `storing`.
+        Ask the node that got the request. Other nodes report only the phase `storing`.
         """
     def promote(self, zone: str) -> responses.ZoneDetails:
         """Turn a secondary zone into a primary zone, keeping its current records."""

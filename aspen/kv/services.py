@@ -3,10 +3,8 @@
 Each instance of a service is a key with a lease. A client keeps its instance registered by repeating the same
 PUT. If the instance hasn't changed, the PUT only renews the lease.
 
-A request with an `Aspen-Owner` header can't replace or remove an instance that belongs to another owner. The
-owner is sent in a header because older versions ignore unknown headers, but reject unknown query parameters
-and JSON fields. The same goes for `Aspen-Standby`, with which a waiting owner becomes the instance's
-successor (see `aspen.operations.registry`).
+A request with an `Aspen-Owner` header can't replace or remove an instance that belongs to another owner. With
+`Aspen-Standby`, a waiting owner becomes the instance's successor (see `aspen.operations.registry`).
 """
 
 from __future__ import annotations

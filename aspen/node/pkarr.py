@@ -63,7 +63,7 @@ class Pkarr(Part):
         self.dht = Dht(node, self) if uses_dht(config) else None
         self._retention = _retention(config)
         self._capacity = _capacity(config)
-        admission = KeyAdmission(self._capacity, node.packets, node.settings, node.cluster_secrets.current)
+        admission = KeyAdmission(self._capacity, node.packets, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
         self._eviction = PacketEviction(
             node.proposer,

@@ -478,11 +478,7 @@ DRY_RUNS: Final = {
     operation: dry_run_of(operation)
     for operation in (CREATE, CONFIGURE, DELETE, CHANGE, IMPORT, MAKE_SECONDARY, RETRANSFER, UNDO)
 }
-"""Maps an operation to its dry run.
-
-Dry runs have separate paths instead of a query parameter. Older versions ignore unknown parameters on some
-routes, so they would treat a dry run as a real request and apply the change.
-"""
+"""Maps an operation to its dry run."""
 
 _tsig: Final = partial(Operation, tag="zones")
 TSIG_KEYS: Final = _tsig(

@@ -216,13 +216,17 @@ def test_nat_relay_must_accept_the_cluster_secret(doctor, tmp_path):
 
 # --- a running node ---------------------------------------------------------------------------
 
-MEMBERS = [{"node_id": n, "endpoint_id": str(n), "addresses": [f"192.0.2.{n}:7300"]} for n in (1, 2)]
+MEMBERS = [
+    {"node_id": n, "endpoint_id": str(n), "name": "", "addresses": [f"192.0.2.{n}:7300"]} for n in (1, 2)
+]
 TWO = {"endpoint_id": "2", "path": "direct", "connections": [{"rtt_ms": 1.5, "tcp": False}], "addresses": []}
+TWO |= {"member": True}
 
 
 def describe(node, status=(), peers=(), **health: str) -> None:
     """Make the fake node report a healthy state, apart from the given overrides."""
     status = {"node_id": 1, "endpoint_id": "1", "members": MEMBERS, "refusals": {}, **dict(status)}
+    status = {"role": "leader", "version": "1.0", "dns": None} | status
     status.setdefault("recent_refusals", list(status["refusals"]))
     peers = {"neighbours": 1, "refused": {}, "peers": [TWO], "failed_hosts": [], **dict(peers)}
     peers.setdefault("recent_refusals", list(peers["refused"]))
@@ -272,8 +276,7 @@ def test_rejections_that_have_ended_are_no_problem(doctor, fake_node):
     [
         ({"name": "replication", "hint": "wait"}, "fix the problem under `disk` first"),
         ({"name": "members", "hint": "the node's own advice"}, "the node's own advice"),
-        ({"name": "store_size"}, "restart the node"),
-        ({"name": "certificate"}, ".*the leader's log"),
+        ({"name": "store_size"}, "run `aspen problems` with the node's admin token"),
     ],
 )
 def test_advice_fits_the_cause(doctor, fake_node, check, hint):
@@ -286,13 +289,6 @@ def documented_checks() -> list[str]:
     manual = (Path(__file__).parents[2] / "docs/reference/health.md").read_text()
     table = manual.partition("| Check | `degraded`")[2].partition("\n\n")[0]
     return re.findall(r"^\| `(\w+)`", table, re.M)
-
-
-def test_every_check_has_its_own_advice(doctor, fake_node):
-    names = [*documented_checks(), "from_a_newer_node"]
-    describe(fake_node, **dict.fromkeys(names, "degraded"))
-    hints = re.findall("its reason → (.+)", doctor(None, "--addr", fake_node.url))
-    assert len(set(hints)) == len(names) > 1
 
 
 def test_passed_checks_say_what_was_checked(doctor, fake_node):

@@ -127,6 +127,7 @@ def test_transactions_come_from_files_and_standard_input(kv, tmp_path):
     for bad in (b"no json", b"[]", b'{"then": []}', b'{"success": [{"op": "put"}]}', b'{"success": [1]}'):
         kv("txn", stdin=bad, code=Exit.USAGE)
     kv("txn", stdin=b'{"success": [{"op": "put", "key": "a"}]}', code=Exit.FAILED)
+    kv("txn", stdin=b'{"success": [{"op": "gte", "key": "a"}]}', code=Exit.FAILED, says="Check the spelling")
 
 
 def test_export_and_import_keep_every_byte(kv, tmp_path):

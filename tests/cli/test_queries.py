@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from unittest.mock import AsyncMock
 
 import pytest
@@ -44,8 +45,7 @@ def narrow_terminal(monkeypatch):
     monkeypatch.setattr("shutil.get_terminal_size", lambda *_, **__: os.terminal_size((80, 24)))
 
 
-def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
-    long_name = "x" * 52 + ".test."
+def test_top_marks_estimates_in_a_terminal_and_a_pipe(monkeypatch):
     top = TopQueries(
         window="5m",
         total=2_000,
@@ -53,34 +53,26 @@ def test_top_marks_estimates_and_fits_the_terminal(monkeypatch):
         members=ONE,
         names=QueryRanking((QueryCount("www.test.", 1_500), QueryCount("\x1b.test.", 20)), is_estimate=True),
         clients=QueryRanking((QueryCount("10.0.0.7", 2_000, client_name="pc.lan."),)),
-        failing=QueryRanking((QueryCount(long_name, 9, "REFUSED"),)),
-        errors=QueryRanking((QueryCount(long_name, 9, "REFUSED"),)),
+        failing=QueryRanking((QueryCount("bad.test.", 9, "REFUSED"),)),
+        errors=QueryRanking((QueryCount("bad.test.", 9, "REFUSED"),)),
         zones=QueryRanking((QueryCount("", 2_000),)),
     )
     monkeypatch.setattr("aspen.client.calls.NodeCalls.queries_top", AsyncMock(return_value=top))
-    assert on_terminal("queries", "top").splitlines() == [
-        "",
-        "Names                       Clients",
-        "  ~1,500  75%  www.test.      2,000 100%  10.0.0.7 (pc.lan)",
-        r"     ~20   1%  \x1b.test.",
-        "",
-        "Failing names",
-        f"  9 REFUSED   {long_name}",
-        "",
-        "Zones",
-        "  2,000 100%  (no zone)",
-        "",
+    piped = aspen("queries", "top", says="(ns2) is left out")
+    assert piped.stderr.splitlines()[:2] == [
+        "2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC",
         "~ marks estimates: there were too many different entries to count them all.",
     ]
-    piped = aspen("queries", "top", says="(ns2) is left out")
-    assert piped.stderr.startswith("2,000 queries on 1 of 2 members since 1970-01-01 00:00:00 UTC\n")
-    assert piped.stdout.splitlines()[1:] == [
-        "Names\t1500\testimate\twww.test.\t\t75%",
-        "Names\t20\testimate\t\\x1b.test.\t\t1%",
-        "Clients\t2000\texact\t10.0.0.7\t\t100%\tpc.lan.",
-        f"Failing names\t9\texact\t{long_name}\tREFUSED\t0%",
-        "Zones\t2000\texact\t(no zone)\t\t100%",
+    assert piped.stdout.splitlines() == [
+        "list\tcount\tshare\tkey\tdetail",
+        "Names\t1500\t~75%\twww.test.",
+        "Names\t20\t~1%\t\\x1b.test.",
+        "Clients\t2000\t100%\t10.0.0.7\tpc.lan.",
+        "Failing names\t9\t0%\tbad.test.\tREFUSED",
+        "Zones\t2000\t100%\t(no zone)",
     ]
+    shown = re.sub(r"\x1b\[[0-9;]*m|─", "", on_terminal("queries", "top"))
+    assert shown.split() == piped.stdout.split()
 
 
 def test_top_names_a_member_that_has_restarted(monkeypatch):

@@ -226,7 +226,7 @@ def test_implicit_secondary_becomes_explicit(bind):
 
 def test_report_names_what_was_left_behind(bind):
     assert "forward.test.: Aspen asks nobody else" in bind.first.stdout
-    assert "Compared 10 of 10 zones" in bind.first.stdout
+    assert "Compared 10 of 10 zones" in bind.first.stderr
 
 
 def test_secondary_gets_the_nsec3_chain(bind):

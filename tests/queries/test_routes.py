@@ -154,14 +154,14 @@ def test_bad_request_gets_a_specific_error(site, target, status, reason):
 
 def test_top_command_prints_rows_or_json(site):
     assert site.run("queries top --zone b.test --last 1d").splitlines() == [
-        "list\tcount\taccuracy\tkey\trcode\tshare\tclient name",
-        "Names\t1\texact\tother.b.test.\t\t100%",
-        f"Clients\t1\texact\t{INSIDER}\t\t100%\tprivate.example.",
-        "Names that don't exist\t1\texact\tother.b.test.\tNXDOMAIN\t100%",
-        "Zones\t1\texact\tb.test.\t\t100%",
-        "Types\t1\texact\tA\t\t100%",
-        "Response codes\t1\texact\tNXDOMAIN\t\t100%",
-        "Views\t1\texact\tinternal\t\t100%",
+        "list\tcount\tshare\tkey\tdetail",
+        "Names\t1\t100%\tother.b.test.",
+        f"Clients\t1\t100%\t{INSIDER}\tprivate.example.",
+        "Names that don't exist\t1\t100%\tother.b.test.\tNXDOMAIN",
+        "Zones\t1\t100%\tb.test.",
+        "Types\t1\t100%\tA",
+        "Response codes\t1\t100%\tNXDOMAIN",
+        "Views\t1\t100%\tinternal",
     ]
     assert json.loads(site.run("queries top --view internal --node ns1 --json"))["total"] == 2
     site.run("queries top --last 2h", code=Exit.USAGE, says="5m, 1h and 24h")

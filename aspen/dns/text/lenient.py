@@ -6,8 +6,8 @@ without a trailing dot may be relative. Each such interpretation is reported thr
 Non-ASCII labels are converted to A-labels (IDNA 2008 with the UTS 46 mapping). A name that contains an escape
 such as `\\252` is not converted.
 
-The dashboard uses these rules through `POST /v1/parse`. The command line calls them directly, so that it also
-works with older nodes. All functions raise `InputError` for invalid input.
+The dashboard uses these rules through `POST /v1/parse`. The command line calls them directly. All functions
+raise `InputError` for invalid input.
 """
 
 from __future__ import annotations

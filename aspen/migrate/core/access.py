@@ -7,7 +7,7 @@ decides. A list is therefore evaluated as a set of addresses, which is then writ
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
@@ -186,7 +186,7 @@ class Access:
 
     @staticmethod
     def parse_acl(acl: Iterable[str]) -> Access:
-        """Return what a result of `to_acl` allows. The entries without a key apply to every key too."""
+        """Return what a transfer or update ACL allows. The entries without a key apply to every key too."""
         by_key: dict[str, list[str]] = {}
         for entry in acl:
             network, _, key = entry.partition("#")
@@ -200,10 +200,6 @@ class Access:
         acl = parse_query_acl(tuple(entries))
         signed = {key: Addresses(tuple(acl.networks_for(key).ranges())) for key in acl.keys}
         return Access(Addresses(tuple(acl.unsigned.ranges())), signed)
-
-    def to_acl(self, spell: Callable[[Addresses], list[str]]) -> list[str]:
-        keyed = [f"{entry}#{key}" for key in self.by_key for entry in spell(self.by_key[key])]
-        return spell(self.unsigned) + keyed
 
     def addresses(self, key: str | None) -> Addresses:
         return self.unsigned if key is None else self.by_key.get(key, self.unsigned)

@@ -45,10 +45,10 @@ function selectsKey(rule, key) {
 }
 
 /** Return true if the zone uses the key. In server and ACL entries, the key name follows a #. */
-function usesKey({ settings, secondary: follows }, key) {
+function usesKey({ settings, secondary }, key) {
   const selfRules = [...(settings.update_self ?? []), ...(settings.update_selfsub ?? [])];
   if (selfRules.some((rule) => selectsKey(rule, key))) return true;
-  const servers = [...settings.notify, ...(follows?.primaries ?? [])];
+  const servers = [...settings.notify, ...(secondary?.primaries ?? [])];
   const entries = [...servers, ...settings.transfer_acl, ...settings.update_acl];
   const suffixes = entries.map((entry) => entry.split("#")[1]?.toLowerCase() ?? "");
   return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(stripDot).includes(key);

@@ -177,7 +177,12 @@ class FakeNode:
 MEMBERS = [
     {"node_id": n, "endpoint_id": "y" * 52, "role": "voter", "addresses": [f"192.0.2.{n}:7300"]}
     | {"name": f"db-{n}", "version": f"0.{n}", "reachable": True, "disk_fault": "", "diverged": False}
+    | {"currency": "current"}
     for n in (1, 2, 3)
 ]
 STATUS = {"node_id": 2, "leader_id": 1, "term": 7, "commit_index": 41, "applied_index": 40}
-STATUS |= {"dns": {"origins": ["example.test"], "port": 5353}, "members": MEMBERS}
+STATUS |= {"role": "follower", "endpoint_id": "y" * 52, "version": "0.2", "members": MEMBERS}
+STATUS |= {"quorum_summary": "", "replacement": None, "old_data_dir": ""}
+STATUS |= {
+    "dns": {"origins": ["example.test"], "host": "0.0.0.0", "port": 5353, "addresses": ["0.0.0.0:5353"]}
+}

@@ -92,10 +92,11 @@ class MigrationLab:
         return json.loads(result.stdout or result.stderr)
 
     def shell(self, on: str, script: str) -> str:
-        """Run a block of the manual in the host's directory."""
+        """Run a block of the manual in the host's directory, and return all that it prints."""
         host = self.hosts[on]
         variables = f"ASPEN_ADDR=http://{NODES[1]}:8080 ASPEN_ADMIN_TOKEN={TOKEN} PATH={BIN}:$PATH"
-        return host.run("bash", "-euc", f"export {variables}; cd {host.folder}\n{script}", timeout_s=180)
+        setup = f"exec 2>&1; export {variables}; cd {host.folder}"
+        return host.run("bash", "-euc", f"{setup}\n{script}", timeout_s=180)
 
     # --- DNS ----------------------------------------------------------------------------------
 
