@@ -430,5 +430,7 @@ def suggestion(name: str, known: Mapping[str, Any]) -> str:
 
     if len(name) > CONFIG_SHOWN_CHARS:
         return ""
+    if name.lower().removeprefix("aspen_").startswith("cookie_"):  # as in `cookie_file`
+        name = name.replace("cookie", "cluster_secret").replace("COOKIE", "CLUSTER_SECRET")
     close = difflib.get_close_matches(name, known.keys() - {"cookie", variable_of("cookie")}, n=1)
     return f" (did you mean {close[0]}?)" if close else ""

@@ -191,6 +191,7 @@ UNREADABLE = {
     "node_id = -1": "node_id: -1 is not an integer from 0 to 9007199254740991",
     'node_id = "1"': "node_id: '1' is not an integer from 0 to 9007199254740991",
     "node_id = 9223372036854775808": "node_id: 9223372036854775808 is not an integer from 0 to 9007199254740991",
+    "cookie_file = 'x'": "no such setting: cookie_file (did you mean cluster_secret_file?)",
     "nod_id = 1": "no such setting: nod_id (did you mean node_id?)",
     "[iroh]\nenable_mds = true": "no such setting: iroh.enable_mds (did you mean iroh.enable_mdns?)",
     "iroh = 3": "iroh is a section, not a value",
@@ -339,6 +340,7 @@ def test_errors_name_the_variable_or_flag():
     modes = "default, custom, disabled"
     for name, text, says in (
         ("ASPEN_NODE_ID", "one", ": node_id: 'one' is not an integer from 0 to 9007199254740991"),
+        ("ASPEN_COOKIE_FILE", "x", ": no such setting (did you mean ASPEN_CLUSTER_SECRET_FILE?)"),
         ("ASPEN_NODEID", "1", ": no such setting (did you mean ASPEN_NODE_ID?)"),
         ("ASPEN_INIT", "perhaps", ": init: 'perhaps' is not true or false"),
         ("ASPEN_IROH_RELAY_MODE", "never", f": iroh.relay_mode: 'never' is not one of {modes}"),

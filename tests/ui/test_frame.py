@@ -93,7 +93,7 @@ def test_membership_changes(browser, tmp_path, request):
         lost.kill()
         shows(page, f"{lost_name} is unreachable")
         expect(page.locator(".note").filter(has_text="One more failure stops")).to_be_visible()
-        expect(rows(page, "Members").filter(has_text=lost_name)).to_contain_text("unreachable")
+        expect(rows(page, "Members").filter(has_text=lost_name)).to_contain_text("down")
         look_twice("members")
         page.locator(".pulse").click()
         shows(page, f"{lost_name} is unreachable")

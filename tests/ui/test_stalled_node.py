@@ -37,7 +37,7 @@ def test_stalled_member_and_stalled_watch_are_shown(browser, single_node):
         shows(page, "db-2 is <b>out of sync</b>.")
         shows(page, "7 problems")
         states = {row[0]: row[1] for row in cells(page, "Members")}
-        assert states == {own["name"]: "healthy", "db-2": "behind, and 6 more", "db-3": "healthy"}
+        assert states == {own["name"]: "up", "db-2": "behind, and 6 more", "db-3": "up"}
         look(page, "members-problems")
         page.get_by_text("2 more problems").click()
         expect(page.locator("[data-code]:visible")).to_have_count(7)

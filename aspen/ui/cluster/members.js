@@ -115,12 +115,12 @@ function memberHealth(member) {
   const [worst, ...others] = list.problems.filter(({ members }) => isAmong(members));
   if (worst) {
     // A lost quorum stands in for the problems of the members that have caused it.
-    const label =
-      worst.code === "no_quorum" ? "unreachable" : worst.code.replace(/^member_/, "").replaceAll("_", " ");
+    const isDown = ["no_quorum", "member_unreachable"].includes(worst.code);
+    const label = isDown ? "down" : worst.code.replace(/^member_/, "").replaceAll("_", " ");
     return [badgeKind(worst), others.length ? `${label}, and ${others.length} more` : label];
   }
   if (!isMember(live.status)) return ["off", "not checked"];
-  return list.problems.some(stopsChanges) ? ["off", "running"] : ["well", "healthy"];
+  return [list.problems.some(stopsChanges) ? "off" : "well", "up"];
 }
 
 function roleLabel({ isLeader, role }) {
