@@ -103,10 +103,12 @@ async def alias(node: NodeHandle, name: str = "app", target: str = "lb.test.", a
     return response.json
 
 
-async def exchange(node: NodeHandle, message: dns.message.Message) -> dns.message.Message:
+async def exchange(
+    node: NodeHandle, message: dns.message.Message, rcode: int = dns.rcode.NOERROR
+) -> dns.message.Message:
     host, port = node.dns_address
     response = await dns.asyncquery.tcp(message, host, 30, port)
-    assert response.rcode() == dns.rcode.NOERROR
+    assert response.rcode() == rcode
     return response
 
 
@@ -392,16 +394,23 @@ async def test_undoing_an_import_restores_displaced_addresses(alias_node):
 
 async def test_deleting_the_addresses_leaves_the_name(alias_node):
     await alias(alias_node, target="ns1")
-    await change_records(alias_node, op("delete", "app", "A"))
+    delete = op("delete", "app", "A")
+    assert (await change_records(alias_node, delete)).json["rule"] == "alias"
+    assert await served(alias_node) == ["192.0.2.53"]
+    assert (await change_records(alias_node, delete, op("set", "app", "ALIAS", "absent.test."))).status == 200
     assert await served(alias_node) == NODATA
 
 
-async def test_dynamic_update_leaves_the_name(alias_node):
-    await alias(alias_node)
+@pytest.mark.parametrize(
+    ("target", "rcode", "addresses"),
+    [("lb.test.", dns.rcode.REFUSED, [ONE]), ("absent.test.", dns.rcode.NOERROR, NODATA)],
+)
+async def test_dynamic_update_leaves_the_name(alias_node, target, rcode, addresses):
+    await alias(alias_node, target=target)
     update = dns.update.UpdateMessage("example.com")
     update.delete("app")
-    await exchange(alias_node, update)
-    assert await served(alias_node) == NODATA
+    await exchange(alias_node, update, rcode)
+    assert await served(alias_node) == addresses
 
 
 @pytest.mark.parametrize("target", ["absent.test.", "lb.test."])
@@ -611,7 +620,7 @@ async def test_former_leader_forgets_that_a_target_was_only_private(alias_node, 
 
 
 @each_kind
-async def test_alias_follows_a_service_under_a_private_origin(tmp_path, settings):
+async def test_alias_follows_a_service_under_a_private_origin_once_it_is_set_again(tmp_path, settings):
     async with quiet_node(tmp_path, dns={"origins": ["aspen.test"]}) as node:
         await load(node)
         registered = await node.send("PUT", "/v1/services/web/one", {"addresses": [TWO]})
@@ -619,5 +628,8 @@ async def test_alias_follows_a_service_under_a_private_origin(tmp_path, settings
         await change_records(node, op("set", "app", "ALIAS", "web.service.aspen.test."))
         await create_private(node, settings, "aspen.test")
         await follow_aliases(node)
+        assert await served(node) == NODATA
+        assert "ALIAS" in await warnings(node)
+        await alias(node, target="web.service.aspen.test.")
         assert await served(node) == [TWO]
-        assert "ALIAS" not in await warnings(node)
+        assert "the ALIAS publishes addresses from aspen.test." in await warnings(node)

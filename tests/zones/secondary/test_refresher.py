@@ -476,7 +476,7 @@ async def test_setting_that_was_lifted_during_the_transfer_is_applied(secondary,
     private = {"settings": {"query_acl": ["10.0.0.0/8"]}}
     await secondary.send("DELETE", PATH + "/primaries")
     await secondary.send("PATCH", PATH, private)
-    overtake_next(secondary, ZoneChunk, ("PATCH", PATH, {"settings": {"query_acl": []}}))
+    overtake_next(secondary, ZoneChunk, ("PATCH", PATH + "?publish=true", {"settings": {"query_acl": []}}))
     body = {"primaries": [server.address], "replace": True, **private}
     response = await secondary.send("POST", PATH + "/primaries", body)
     assert response.json["settings"]["query_acl"] == ["10.0.0.0/8"]
@@ -488,7 +488,7 @@ async def test_refused_replacement_keeps_the_audience(secondary, server, query_a
     before = (await secondary.send("PATCH", PATH, {"settings": {"query_acl": ["10.0.0.0/8"]}})).json
     await secondary.send("POST", PATH + "/dnssec", {})
     body = {"primaries": [server.address], "replace": True, "settings": {"query_acl": query_acl}}
-    assert (await secondary.send("POST", PATH + "/primaries", body)).json["rule"] == "signed"
+    assert (await secondary.send("POST", PATH + "/primaries?publish=true", body)).json["rule"] == "signed"
     assert (await secondary.get_json(PATH))["settings"] == before["settings"]
 
 
