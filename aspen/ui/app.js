@@ -45,10 +45,6 @@ const PAGES = {
   audit: [audit, "#/audit", audit.mayOpen],
   search: [search, null, () => identity.name !== ""],
 };
-const MOVED_PAGES = new Map([
-  ["peers", "#/cluster/load"],
-  ["cluster/access", "#/access"],
-]);
 
 const main = document.querySelector("main");
 const nav = document.getElementById("nav");
@@ -70,7 +66,7 @@ async function openPage(takesFocus) {
   const navPages = Object.values(PAGES).filter(([, href, mayOpen]) => href && mayOpen());
   const [, path, escaped = ""] = /^#?\/?([^?]*)(?:\?(.*))?$/.exec(location.hash);
   const [name, ...rest] = path.split("/");
-  const redirect = path === "" ? navPages[0]?.[1] : MOVED_PAGES.get(path);
+  const redirect = path === "" && navPages[0]?.[1];
   if (redirect) {
     history.replaceState(null, "", redirect);
     return openPage(takesFocus);

@@ -105,7 +105,10 @@ def test_membership_changes(browser, tmp_path, request):
         expect(page.locator(".compare td")).to_have_text(["3 (1 unreachable)", "2", "0", "0"])
         shows(page, f"1 zone still lists {lost_name} as a name server")
         look_twice("remove")
-        button(page, f"Remove {lost_name}").click()
+        with page.expect_request("**/v1/cluster/remove") as removal:
+            button(page, f"Remove {lost_name}").click()
+        # Without `force`, a healthy member could not be removed while another one is down.
+        assert removal.value.post_data_json == {"node_id": lost.node_id, "force": True}
         expect(rows(page, "Members")).to_have_count(2)
         assert lost.node_id not in own.roles()
 
@@ -119,7 +122,7 @@ def test_membership_changes(browser, tmp_path, request):
         shows(page, "has joined")
         expect(rows(page, "Members").filter(has_text="db-4")).to_contain_text("Voter")
 
-        visit(page, "peers")  # the page's former address
+        visit(page, "cluster/load")
         expect(rows(page, "Peers").filter(has_text="db-4")).to_contain_text("direct")
         for _ in range(20):
             own.dig("nothing.aspen.local.")

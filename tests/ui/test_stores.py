@@ -259,7 +259,7 @@ def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
 
 def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     zone(ui_node, f"{own}.example.")
-    visit(page, "cluster/access")
+    visit(page, "access")
     press(page, "New token…")
     enter(page.get_by_label("Name", exact=True), f"office-{own}")
     shows(page, "Select at least one permission")

@@ -39,7 +39,7 @@ def override_and_hide(page: Page) -> None:
 
 
 def create_zone_only_token(page: Page, name: str, zone_name: str) -> None:
-    visit(page, "cluster/access")
+    visit(page, "access")
     button(page, "New token…").click()
     page.get_by_label("Name", exact=True).fill(name)
     page.get_by_label(f"Write {zone_name} without variants").check()

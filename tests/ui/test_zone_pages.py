@@ -342,7 +342,7 @@ def test_key_list_shows_the_zones_of_self_rules(page, ui_node, name):
     zone(ui_node, name)
     api(ui_node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
     api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"update_self": [f"*.{name} A"]}})
-    visit(page, "cluster/access")
+    visit(page, "access")
     button(page, f"Remove pc.{name}").click()
     shows(page, f"Transfers and updates of {name} that use this key")
 
@@ -359,7 +359,7 @@ def test_errors_name_labels_instead_of_settings_and_commands(page, ui_node, name
     shows(page, "Line 6: $INCLUDE is not supported here.")
     look(page, "import-error")
     page.keyboard.press("Escape")
-    visit(page, "cluster/access")
+    visit(page, "access")
     button(page, "New token…").click()
     page.get_by_label(f"Write {name}").check()
     enter(token_name := page.get_by_label("Name", exact=True), "what!")

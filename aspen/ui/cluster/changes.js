@@ -11,8 +11,8 @@ import { withoutPort } from "../zones/hosts.js";
 
 export const memberName = (member) => member.name || `node ${member.node_id}`;
 
-async function changeMember(action, member, message, undo) {
-  await send("POST", `/v1/cluster/${action}`, { node_id: member.node_id });
+async function changeMember(action, request, message, undo) {
+  await send("POST", `/v1/cluster/${action}`, request);
   notify(message, { undo });
   live.pollNow();
 }
@@ -21,14 +21,14 @@ export function transferLeadership(member) {
   const previousLeader = live.status.members.find((other) => other.node_id === live.status.leader_id);
   return changeMember(
     "transfer-leader",
-    member,
+    { node_id: member.node_id },
     `${memberName(member)} is now the leader.`,
     previousLeader && (() => transferLeadership(previousLeader)),
   );
 }
 
 export function promote(member) {
-  return changeMember("promote", member, `${memberName(member)} is now a voter.`);
+  return changeMember("promote", { node_id: member.node_id }, `${memberName(member)} is now a voter.`);
 }
 
 /** Show the join command, and wait until a new member appears. */
@@ -127,7 +127,8 @@ export function removeMember(member, signal) {
     (text) => show(zones, text),
     (error) => show(zones, `Could not check whether NS records point to this member: ${error.message}.`),
   );
-  const run = () => changeMember("remove", member, `Removed ${name}.`);
+  // The dialog shows the failure tolerance that remains, so it is the confirmation that `force` stands for.
+  const run = () => changeMember("remove", { node_id: member.node_id, force: true }, `Removed ${name}.`);
   return dialog(`Remove ${name} from the cluster?`, content, {
     action: `Remove ${name}`,
     danger: true,
