@@ -86,7 +86,9 @@ ACL_PATH = f"{ZONE}/metadata/{ACL['kind']}"
 SUBNET = {"name": REVERSE, "kind": "master", "rrsets": [rrset("", "NS", NS, ttl=3600) | {"name": REVERSE}]}
 SUBNET_ID = REVERSE.replace("/", "=2F")
 TEXT = f"{NAME} 300 IN SOA {SOA}\n{NAME} 300 IN NS {NS}\n"
-WHOLE = [rrset("", "SOA", SOA), rrset("", "NS", NS), WWW]
+# A zone that is created again keeps its own serial only if that is above the deleted zone's.
+FROM_FILE = NEW | {"nameservers": [], "zone": TEXT.replace(" 7 ", " 700 ")}
+WHOLE = [rrset("", "SOA", SOA.replace(" 7 ", " 800 ")), rrset("", "NS", NS), WWW]
 
 ROWS = [
     Row("lego takes the highest version", "GET /api", has=[{"url": "/api/v1", "version": 1}]),
@@ -169,9 +171,11 @@ ROWS = [
     Row("and then 404", f"DELETE {ZONE}", 404),
     Row("octoDNS sends RRsets", f"POST {ZONES}", 201, SUBNET | {"soa_edit_api": ""}, {"id": SUBNET_ID}),
     Row("and escapes the slash", f"DELETE {ZONES}/{SUBNET_ID}", 204),
-    Row("a zone file", f"POST {ZONES}", 201, NEW | {"nameservers": [], "zone": TEXT}, {"serial": 7}),
+    Row("a zone file", f"POST {ZONES}", 201, FROM_FILE, {"serial": 700}),
     Row("deleted again", f"DELETE {ZONE}", 204),
-    Row("with its own SOA", f"POST {ZONES}", 201, NEW | {"nameservers": [], "rrsets": WHOLE}, {"serial": 7}),
+    Row(
+        "with its own SOA", f"POST {ZONES}", 201, NEW | {"nameservers": [], "rrsets": WHOLE}, {"serial": 800}
+    ),
     Row("nothing is left", f"DELETE {ZONE}", 204),
 ]
 
