@@ -98,7 +98,6 @@ SERVICE = HEAD + "x ALIAS web.service.aspen.test."
         pytest.param(ZONE, ZONE + SIGNED, DEFAULT_TIMERS, "EXPIRE", 0, id="timers that signing shortens"),
         pytest.param(ZONE + SIGNED, ZONE + ITERATIONS, HEAD, "iteration count", 1, id="NSEC3 iterations"),
         pytest.param(ZONE, ZONE + ITERATIONS, HEAD, "iteration count", 1, id="signing with iterations"),
-        pytest.param(CHILD + ZONE, CHILD + ZONE + SIGNED, HEAD, "shows the zone's", 1, id="signing a parent"),
         pytest.param(CATALOG, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new private zone"),
         pytest.param(ZONE + PRIVATE, CATALOG + ZONE + PRIVATE, HEAD, "withholds", 1, id="a new catalog"),
         pytest.param("", ORIGIN + PRIVATE, HEAD, "serves the same", 1, id="an origin's views"),
@@ -118,6 +117,16 @@ async def test_a_plan_foresees_the_warnings_of_the_zone_check(
     for texts in (planned, applied, checked):
         assert sum(reason in text for text in texts) == count, texts
     assert (await site.apply(dry_run=True)).new_warnings == []
+
+
+async def test_a_plan_foresees_that_signing_a_parent_shows_a_private_child(site: Site) -> None:
+    site.write(CHILD + ZONE, a=HEAD, b=HEAD)
+    await site.apply()
+    site.write(CHILD + ZONE + SIGNED)
+    for dry_run in (True, False):
+        with pytest.raises(ConfigError, match=r"would show the name and the nameservers of sub\.a\.test"):
+            await site.apply(dry_run=dry_run)
+    assert await site.converge(publish=True) == ["sign a.test."]
 
 
 async def test_a_new_salt_introduces_no_warning(site: Site) -> None:
