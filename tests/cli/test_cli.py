@@ -80,14 +80,15 @@ def test_scan_pagination(fake_node):
     fake_node.kv.update(dict.fromkeys([b"a1", b"a2", b"b", b"c", b"d"], b""))
     fake_node.page_size = 2
     for words, keys, more in (
-        ("scan", "a1 a2", True),
+        ("scan", "a1 a2 b c d", False),
+        ("scan --limit 2", "a1 a2", True),
         ("scan --all", "a1 a2 b c d", False),
         ("scan --after c", "d", False),
         *((words, "a1 a2", False) for words in ("scan a", "scan --prefix a", "ls a")),
     ):
         result = run(f"kv {words} --json")
         assert ([entry["key"] for entry in result["entries"]], result["more"]) == (keys.split(), more), words
-    aspen("kv", "scan", says="There are more")
+    aspen("kv", "scan", "--limit", "2", says="There are more")
 
 
 def test_cluster_status():

@@ -29,9 +29,9 @@ def full(fake_node):
 def before_each_request(action: Callable[[], None], monkeypatch: pytest.MonkeyPatch) -> None:
     for client in (NodeClient, BlockingNodeClient):
 
-        async def request(self: Any, *arguments: Any, ask: Any = client.ask, **options: Any) -> Any:
+        async def request(self: Any, *arguments: Any, send: Any = client.request, **options: Any) -> Any:
             action()
-            return await ask(self, *arguments, **options)
+            return await send(self, *arguments, **options)
 
         monkeypatch.setattr(client, "request", request)
 

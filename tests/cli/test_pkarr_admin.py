@@ -108,10 +108,14 @@ def test_key_lists_decide_who_publishes(node):
         pkarr(group, "add", alice, "--reason", "Grüße [b]")
         assert pkarr(group, "list") == {"keys": {alice: "Grüße [b]"}}
         refusal = aspen("pkarr", "publish", "--key", blocked, "@ A 192.0.2.2", code=Exit.FAILED).stderr
-        assert f"{group} list" in refusal
+        assert {"deny": "deny list", "allow": "aspen pkarr allow add"}[group] in refusal
+        assert "Grüße" not in refusal
         assert "token" not in refusal
         publish(accepted, "@ A 192.0.2.2")
         pkarr(group, "remove", alice)
+        if group == "allow":  # An empty list doesn't open the relay.
+            aspen("pkarr", "publish", "--key", blocked, "@ A 192.0.2.2", code=Exit.FAILED)
+            aspen("config", "set", "open_publishing", "true")
         publish(blocked, "@ A 192.0.2.2")
         aspen("pkarr", group, "remove", alice, code=Exit.NOT_FOUND)
 

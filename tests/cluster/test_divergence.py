@@ -439,6 +439,7 @@ async def test_a_quarantined_node_reads_no_data_for_any_route(nodes):
                 assert "aspen cluster accept-damage" in await response.text()
     about_the_node = ("/v1/cluster/", "/v1/config", "/v1/metrics/", "/v1/peers", "/v1/prometheus/")
     assert {path for path in served if path.startswith("/v1/") and not path.startswith(about_the_node)} == {
+        "/v1/idempotency",  # A constant.
         "/v1/problems",
         "/v1/zones/{zone}/import",  # The progress of this node's own work.
     }
