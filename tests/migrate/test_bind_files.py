@@ -149,7 +149,7 @@ def test_part_of_a_configuration_is_refused(tmp_path):
         pytest.param("acl a " + "{" * 200_000, "nested too deeply|nesting", id="braces"),
         pytest.param("\x1b[2J\x07 yes;", r"named\.conf:1: unknown option", id="control characters"),
         pytest.param('include "named.conf";', "includes itself", id="loop"),
-        pytest.param('include "\0";', "null byte", id="null byte"),
+        pytest.param('include "\0";', "line 1: the text is not UTF-8", id="null byte"),
         pytest.param('include "absent";', "absent can't be read.*--root", id="missing include"),
     ],
 )
@@ -158,6 +158,13 @@ def test_unusable_configuration_is_explained(tmp_path, text, reason):
     with pytest.raises(ConfigError, match=reason) as error:
         read(tmp_path)
     assert str(error.value).isprintable()
+
+
+def test_null_byte_in_an_included_name_fails_its_zone(tmp_path):
+    config = f'options {{ directory "{tmp_path}"; }}; zone "example.com" {{ type primary; file "db"; }};'
+    write_files(tmp_path, {"named.conf": config, "db": ZONE.replace("hosts", "ho\0sts")})
+    (zone,) = read(tmp_path).zones
+    assert "null byte" in zone.error
 
 
 def test_every_path_stays_in_the_root(tmp_path):
