@@ -25,6 +25,7 @@ SERVICE = "aspen.service"
 INSTANCE = "aspen@two.service"
 SOCKET = "aspen-dns.socket"
 SECRETS = "ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"
+INSTANCE_SECRETS = "ASPEN_CLUSTER_SECRET=9d41e7a2c05b4f3e86a1d7c3b2e05f48\n"
 SETTINGS = 'init = true\nhost = "127.0.0.1"\n'
 INSTANCE_SETTINGS = f'{SETTINGS}quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
 APT_SETTINGS = 'APT::Get::Assume-Yes "true";\nAPT::Install-Recommends "false";\n'
@@ -134,7 +135,7 @@ def test_nodes_start(machine):
     machine.write("/etc/aspen/aspen.toml", SETTINGS)
     machine.write("/etc/aspen/aspen.env", SECRETS)
     machine.write("/etc/aspen/two.toml", INSTANCE_SETTINGS)
-    machine.write("/etc/aspen/two.env", SECRETS)
+    machine.write("/etc/aspen/two.env", INSTANCE_SECRETS)
     shell(machine, f"systemctl enable --now {SOCKET} {SERVICE} {INSTANCE} aspen-backup.timer")
     shell(machine, "aspen kv put greeting hello")
     shell(machine, "aspen zone create example.org --ns ns1 --record 'ns1 300 A 192.0.2.53'")
