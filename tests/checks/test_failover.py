@@ -140,7 +140,7 @@ def test_web_site_fails_over(request, site):
     for event, delay_s in delays_s.items():
         print(f"{event}: in all caches after {delay_s:.1f} s")
     assert seen.failures == []
-    assert re.search(r"^198-51-100-11\s+no\s", shown, re.MULTILINE)
+    assert re.search(r"^198\.51\.100\.11\s+no\s", shown, re.MULTILINE)
     assert set(re.findall(r"incremental validation (\w+)", world.knot_log())) == {"successful"}
     if RUN.is_nightly:
         assert max(delays_s.values()) < int(re.search(r"caches within (\d+) s", printed)[1])
