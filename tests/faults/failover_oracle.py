@@ -19,7 +19,7 @@ import dns.rcode
 
 from tests.support.e2e.clients import texts
 from tests.support.failover.faults import Fault
-from tests.support.failover.site import EXTERNAL, NAMES, Name, Site, run_command
+from tests.support.failover.site import EXTERNAL, EXTERNAL_TTL_S, NAMES, Name, Site, run_command
 from tests.support.faults.testbed import FaultyNode
 
 RULE_S = 30.0
@@ -81,7 +81,7 @@ def require_rule(site: Site, fault: Fault, killed_s: float, *, hold: bool) -> Co
                 outcomes[verdict.result()] += 1
             except Violation as violation:
                 outcomes["pending"] += 1
-                if elapsed_s > RULE_S + (fault.external_ttl_s if name is EXTERNAL else 0):
+                if elapsed_s > RULE_S + (EXTERNAL_TTL_S if name is EXTERNAL else 0):
                     overdue.append(f"{name.domain} on {node}: {violation}")
         if overdue:
             raise Violation("\n    ".join([f"{elapsed_s:.0f} s after the server died:", *overdue]))

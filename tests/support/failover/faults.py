@@ -13,11 +13,9 @@ import dns.message
 
 from tests.support.failover.background import repeating
 from tests.support.failover.site import (
-    CHAIN_ACROSS_ZONES,
     CLIENT,
     CLIENT_IN_VIEW,
     EXTERNAL,
-    EXTERNAL_TTL_S,
     NAMES,
     ORIGIN,
     RESOLVER,
@@ -37,9 +35,6 @@ from tests.support.waiting import wait_until
 
 class Fault:
     """By default, a fault excuses nothing: every name must follow its target on every node."""
-
-    external_ttl_s = EXTERNAL_TTL_S
-    """The external ALIAS has this much more time."""
 
     def __init__(self, site: Site, rng: random.Random) -> None:
         self.site = site
@@ -71,12 +66,9 @@ class QueryAcl(Fault):
         self.site.administer(f"zone create {ORIGIN} --ns ns.example.", f"zone configure {ORIGIN} {self.ACL}")
 
     def inject(self, repairs: ExitStack) -> str:
-        if self.site.was_upgraded:
-            # 714f7384 didn't record that the author of an ALIAS may read its target's zone.
-            self.reasons = {CHAIN_ACROSS_ZONES: "fewer clients may query it"}
         self.site.administer(f"zone configure {UNSIGNED.zone} {self.ACL}")
-        repairs.callback(self.site.administer, f"zone delete {ORIGIN}")
-        repairs.callback(self.site.administer, f"zone configure {UNSIGNED.zone} --query-acl=")
+        repairs.callback(self.site.administer, f"zone delete {ORIGIN} --publish")
+        repairs.callback(self.site.administer, f"zone configure {UNSIGNED.zone} --query-acl= --publish")
         return f"{ORIGIN} and {UNSIGNED.zone} have a query ACL"
 
 
@@ -197,8 +189,6 @@ class ResolverDown(Fault):
 class RollingUpgrade(Fault):
     """The cluster must still run an earlier release. At least one node keeps that until the repair."""
 
-    external_ttl_s = 30  # A leader that runs 714f7384 rounds shorter TTLs up to this.
-
     def prepare(self) -> None:
         others = [node for node in self.bed if node is not self.victim]
         self.rng.shuffle(others)
@@ -208,7 +198,6 @@ class RollingUpgrade(Fault):
         self._remaining = others
 
     def inject(self, repairs: ExitStack) -> str:
-        self.site.was_upgraded = True
         self._restart(self.victim)
         repairs.callback(self._upgrade_in_turn, self._remaining)
         return f"{self.label(self.victim)} is being upgraded, before {self._remaining}"

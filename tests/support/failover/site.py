@@ -102,7 +102,6 @@ class Site:
         self.bed = bed
         self.source = source
         """The checkout under test, or None for the installed code."""
-        self.was_upgraded = False
         self.resolver = Resolver(base / "resolver", address=RESOLVER, port=53)
         self.secret_file = base / "cluster-secret"
         self._servers = {
