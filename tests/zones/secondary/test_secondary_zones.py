@@ -3,6 +3,7 @@
 import json
 import random
 from contextlib import suppress
+from itertools import count
 
 import dns.exception
 import dns.message
@@ -19,6 +20,9 @@ from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
+
+SERIALS = count(10, 10)
+"""The cases share a node, where an import keeps its serial only if that is newer than the deleted zone's."""
 
 
 def call(node: NodeProcess, method: str, path: str = "", body: object = None, zone: str = ZONE) -> Answer:
@@ -55,16 +59,18 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, keyed_node, tmp
     def import_from(address: str) -> Answer:
         return call(keyed_node, "POST", f"/import?from={address.replace('#', '%23')}")
 
+    serial = next(SERIALS)
     with server_class(tmp_path) as primary:
         refused = import_from(primary.address)
         assert (refused.status, refused.json["error"]) == (424, "transfer_failed")
         assert "no server answers" in refused.json["reason"]
-        primary.publish(7, (f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(hosts)))
-        primary.wait_serial(7)
+        primary.publish(serial, (f"h{i} A 10.0.{i >> 8}.{i & 255}" for i in range(hosts)))
+        primary.wait_serial(serial)
         refused = import_from(f"{HOST}:{primary.port}")
         assert (refused.status, "allow this node's address" in refused.json["reason"]) == (424, True), refused
         response = import_from(primary.address)
-        assert (response.status, response.json) == (200, {"zone": ZONE, "serial": 7, "changed": hosts + 3})
+        assert response.status == 200
+        assert response.json == {"zone": ZONE, "serial": serial, "changed": hosts + 3}
         allow_transfers(keyed_node)
         assert contents_at(keyed_node.dns_port) == contents_at(primary.port, signed=True)
         assert call(keyed_node, "DELETE").status == 200
