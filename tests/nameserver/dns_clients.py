@@ -63,18 +63,19 @@ class DnsClients:
 
         return exchange
 
-    def https(self, address: tuple[str, int]) -> Exchange:
-        return self._over_http(self._connect_tls(address))
+    def https(self, address: tuple[str, int], headers: dict[str, str] | None = None) -> Exchange:
+        return self._over_http(self._connect_tls(address), headers)
 
     def http(self, address: tuple[str, int]) -> Exchange:
         return self._over_http(self._connect(address))
 
-    def _over_http(self, sock: socket.socket) -> Exchange:
+    def _over_http(self, sock: socket.socket, headers: dict[str, str] | None = None) -> Exchange:
+        headers = {"Content-Type": "application/dns-message"} | (headers or {})
         connection = http.client.HTTPConnection(*sock.getpeername())
         connection.sock = sock
 
         def exchange(query: bytes) -> bytes:
-            connection.request("POST", "/dns-query", query, {"Content-Type": "application/dns-message"})
+            connection.request("POST", "/dns-query", query, headers)
             response = connection.getresponse()
             body = response.read()
             assert response.status == 200, body

@@ -164,7 +164,11 @@ def find_wrong_answers(network, count, seed=1):
     errors = set()
     with ExitStack() as stack:
         plain = connect(network.outer, network.plain_node, stack)
-        plain["nginx"] = plain["untrusted nginx"] = plain["https"]
+        plain["nginx"] = plain["https"]
+        # The client of an untrusted proxy is unknown, so it isn't inside, and gets no services.
+        plain["untrusted nginx"] = DnsClients(network.outer, stack).https(
+            (network.plain_node.on.address, 8443), {"X-Forwarded-For": network.outer.address}
+        )
         transports = rng.choices([*TRANSPORT_WEIGHTS], [*TRANSPORT_WEIGHTS.values()], k=count)
         plan = [(transport, *rng.choice(queries)) for transport in transports]
         distinct = dict.fromkeys((transport, query) for transport, query, _ in plan)
