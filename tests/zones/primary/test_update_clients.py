@@ -34,9 +34,11 @@ def aspen(node: NodeProcess, *arguments: str) -> str:
     return run_aspen(*arguments, environment={**os.environ, "ASPEN_ADDR": node.addr}, check=True).stdout
 
 
-def create_key(node: NodeProcess, *options: str) -> str:
+def create_key(node: NodeProcess, only: str = "") -> str:
     """Create a key that may update and transfer the zone, and return its secret."""
-    return aspen(node, "zone", "key", "add", "k", "--replace", "--knot", *options).strip().rpartition(":")[2]
+    # Without `--only`, the key would keep the rules that an earlier test has given it.
+    printed = aspen(node, "zone", "key", "add", "k", "--replace", "--knot", "--only", only)
+    return printed.strip().rpartition(":")[2]
 
 
 def run(*command: object, stdin: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
@@ -113,7 +115,7 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(primary_node, tmp_path, client):
     """The CA queries the node for the challenge, which is then removed. The key may change only that name."""
-    secret = create_key(primary_node, "--only", f"_acme-challenge.{ZONE} TXT")
+    secret = create_key(primary_node, only=f"_acme-challenge.{ZONE} TXT")
     with running_pebble(tmp_path, 1, primary_node.dns_port) as pebble:
         command, settings = client(primary_node, pebble, secret, tmp_path)
         result = run(*command, **settings)
