@@ -73,7 +73,7 @@ def test_config_check(request, machine):
 
 def test_standalone_nat_relay(request, machine):
     by_variable = "aspen relay --listen 0.0.0.0:3340 --name relay.example.com"
-    relay = machine.start(by_variable, "relay_started", ASPEN_COOKIE=CLUSTER_SECRET)
+    relay = machine.start(by_variable, "relay_started", ASPEN_CLUSTER_SECRET=CLUSTER_SECRET)
     assert '"status"' in machine.run("curl -sf http://192.0.2.1:3340/healthz")
     relay.stop()
     machine.write("/etc/aspen/cluster-secret", CLUSTER_SECRET)
