@@ -149,7 +149,7 @@ def test_watch_command_ends_quietly(request, cluster, ending):
             assert process.stderr.readline().startswith("Watching 3 members")
             ask(node, name := r"\027[2j\009\010\255.example.com.")
             _time, *fields = process.stdout.readline().split("\t")
-            assert fields == ["2", HOST, "udp", name, "A", "REFUSED", "none", "-", "-", "-\n"]
+            assert fields == ["2", HOST, "udp", name, "A", "REFUSED", "no zone", "-", "-", "-", "-\n"]
             if ending == "interrupt":
                 process.send_signal(signal.SIGINT)
             else:
