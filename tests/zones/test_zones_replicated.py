@@ -169,7 +169,7 @@ def test_update_without_a_quorum_is_servfail(cluster):
 
 
 def import_version(node: NodeProcess, version: int) -> Answer:
-    head = f"$TTL 60\n@ SOA ns1 hostmaster {10 * version} 7200 900 1209600 60\n@ NS ns1\nns1 A 192.0.2.53\n"
+    head = f"$TTL 60\n@ SOA ns1 hostmaster {100 * version} 7200 900 1209600 60\n@ NS ns1\nns1 A 192.0.2.53\n"
     file = head + "".join(f'h{i} TXT "{version}"\n' for i in range(NAMES[version]))
     return node.request("POST", f"{PATH}/import", file.encode(), timeout_s=60)
 
@@ -194,7 +194,7 @@ def test_import_is_atomic_and_monotonic(cluster):
             for node, versions in seen.items():
                 version_at(node)
                 versions += [texts(node.dig(f"h{rng.randrange(NAMES[1])}.{ZONE}"))[0] for _ in range(20)]
-    assert importing.result() == [20, 30]
+    assert importing.result() == [200, 300]
     assert all(versions and versions == sorted(versions) for versions in seen.values())
     cluster.wait_caught_up()
     assert [version_at(node) for node in cluster] == [3] * 3
