@@ -11,8 +11,9 @@ pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
 @pytest.mark.slow
 @needs("dig", "curl")
 def test_getting_started_tutorial(request, tmp_path):
+    look, *steps = blocks_for(request)["tutorials/getting-started.md"]
     with running_cluster(tmp_path, ports := allocate_port_ranges()):
-        shown = [run(block, tmp_path, ports) for block in blocks_for(request)["tutorials/getting-started.md"]]
+        shown = [run(block, tmp_path, ports) for block in (f"exec 2>&1\n{look}", *steps)]
     status, zone, publish, kv, kill = shown
     assert "2 peers" in status
     assert zone.count("192.0.2.2") == 2  # once from dig and once from curl
