@@ -120,15 +120,24 @@ def test_records_page_shows_the_state_of_a_failover_name(page, ui_node, servers,
     api(ui_node, "DELETE", f"/v1/checks/{service}")
 
 
-def test_review_of_a_private_name_warns_that_the_service_is_public(page, ui_node, servers, width):
+def test_failover_keeps_a_private_name_and_its_service_private(page, ui_node, servers, width):
     name = f"private{width}.example"
     zone(ui_node, name, ("www", "A", FIRST))
     api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"query_acl": ["10.0.0.0/8"]}})
     open_form(page, name, FIRST, servers.port)
     press(page, "Review")
-    shows(page, f"www-private{width}-example.service.example.test. is public")
-    shows(page, "give example.test. a private zone and turn on")
-    look(page, "check-review-private")
+    press(page, "Save")
+    shows(page, "serving primary addresses")
+
+    def addresses(client: str, asked: str) -> list[str]:
+        response = api(ui_node, "GET", f"/v1/query-as?address={client}&name={asked}&type=A")["response"]
+        return [record["data"] for record in response.get("Answer", ())]
+
+    service = f"www-private{width}-example"
+    for asked in (f"www.{name}", f"{service}.service.example.test"):
+        assert addresses("10.0.0.7", asked) == [FIRST]
+        assert addresses("203.0.113.7", asked) == []
+    api(ui_node, "DELETE", f"/v1/checks/{service}")
 
 
 def test_a_service_with_registered_instances_is_refused(page, ui_node, servers, width):
