@@ -36,7 +36,7 @@ def test_documented_commands_work(request, single_node, tmp_path):
     assert "deleted all records of" in printed[4]
     key = printed[0].splitlines()[0]
     assert printed[2].startswith(f"{key}\npublished")
-    assert printed[3].count(key) == 2
+    assert [row.split("\t")[0] for row in printed[3].splitlines()] == ["key", key, "key", key, "key"]
     assert single_node.request("GET", f"/pkarr/{key}").status == 404
 
 
