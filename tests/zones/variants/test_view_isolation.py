@@ -25,7 +25,8 @@ class Fault(NamedTuple):
 
 FAULTS = {
     "shared_cache": Fault("dns/cache/responder.py", "views << 40 | ", "", "udp"),
-    "shared_groups": Fault("dns/cache/responder.py", "self._groups.get(views)", "self._groups.get(0)", "udp"),
+    # 1 is the number of an inside client without views.
+    "shared_groups": Fault("dns/cache/responder.py", "self._groups.get(views)", "self._groups.get(1)", "udp"),
     "views_older_than_the_transaction": Fault(
         "state/zones/view_reader.py",
         "self._reload(txn)",
@@ -45,7 +46,7 @@ FAULTS = {
         "transfer",
     ),
     "public_http_responses": Fault(
-        "http/dns/doh.py", "is_private = has_views or ", "is_private = ", "http_cache"
+        "http/dns/doh.py", "is_private = depends_on_client or ", "is_private = ", "http_cache"
     ),
 }
 
