@@ -108,6 +108,7 @@ async def test_value_that_deletes_packets_needs_force(node, client, monkeypatch)
     await eventually(lambda: node.packets.count() == 2)
 
 
+@pytest.mark.source
 async def test_retention_needs_force_even_if_the_sample_has_no_old_packet(node, client, monkeypatch):
     await publish_packets(node, 3)
     first = node.packets.records(b"", 1)[0]
@@ -116,6 +117,7 @@ async def test_retention_needs_force_even_if_the_sample_has_no_old_packet(node, 
     assert "a few of the 3" in await refusal(client.set_config({"retention_secs": 14}), "force")
 
 
+@pytest.mark.source
 async def test_size_limit_that_deletes_packets_needs_force(node, client, monkeypatch):
     usage = node.packets.usage()._replace(packets=1_000, disk_bytes=4 << 20)
     monkeypatch.setattr(node.packets, "usage", lambda: usage)
