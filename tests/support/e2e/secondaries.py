@@ -281,7 +281,8 @@ class PowerDns(Server, PowerDnsPeer):
 class CatalogPowerDns(PowerDns):
     """A catalog consumer. It transfers the member zones without the catalog's TSIG key."""
 
-    more = "secondary=yes\nxfr-cycle-interval=1"
+    # If a member's transfer has SQLite locked, PowerDNS drops the catalog's changes, and doesn't retry them.
+    more = "secondary=yes\nxfr-cycle-interval=1\nretrieval-threads=1"
 
     def start(self) -> Self:
         return super().start(
