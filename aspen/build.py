@@ -6,7 +6,7 @@ Hatchling reads the package version by running this file on its own, so it must 
 from __future__ import annotations
 
 import os
-import subprocess
+from collections.abc import Iterable
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -23,39 +23,37 @@ _SOURCE: Final = Path(__file__).parents[1]
 @cache
 def version() -> str:
     """Return the version, such as `0.1.0.post488+g0a5793d` (commit 0a5793d, 488 commits after 0.1.0)."""
-    if _is_checkout():
-        return os.environ.get(VERSION_VARIABLE) or _version_of_archive() or _version_of_checkout()
-    from importlib.metadata import version as installed  # slow to import
-
-    return installed("aspen-dns")
+    if not _is_checkout():  # `importlib.metadata` would read the same file, but is slow to import.
+        return _version_in(_SOURCE.glob("aspen_dns-*.dist-info/METADATA")) or f"{RELEASE}+unknown"
+    # An unpacked source archive has `PKG-INFO` instead of a git history.
+    return os.environ.get(VERSION_VARIABLE) or _version_in(_SOURCE.glob("PKG-INFO")) or _version_of_checkout()
 
 
 def _is_checkout() -> bool:
     return (_SOURCE / "pyproject.toml").exists()
 
 
-def _version_of_archive() -> str | None:
-    """Return the version of an unpacked source archive, which has no git history."""
-    metadata = _SOURCE / "PKG-INFO"
-    lines = metadata.read_text("utf-8").splitlines() if metadata.exists() else []
+def _version_in(metadata_files: Iterable[Path]) -> str | None:
+    lines = (line for file in metadata_files for line in file.read_text("utf-8").splitlines())
     return next((line.removeprefix("Version: ") for line in lines if line.startswith("Version: ")), None)
 
 
 def _version_of_checkout() -> str:
+    import subprocess
+
+    def git(*words: str) -> str:
+        # With --git-dir, git accepts a repository that belongs to another user. `make install` runs as root.
+        command = ["git", f"--git-dir={_SOURCE / '.git'}", *words]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603
+
     try:
-        shallow, commit = _git("rev-parse", "--is-shallow-repository", "--short", "HEAD").split()
-        after = int(_git("rev-list", "--count", "HEAD")) - RELEASE_COMMITS
+        shallow, commit = git("rev-parse", "--is-shallow-repository", "--short", "HEAD").split()
+        after = int(git("rev-list", "--count", "HEAD")) - RELEASE_COMMITS
     except (OSError, subprocess.CalledProcessError):
         return f"{RELEASE}+unknown"
     if shallow == "true":  # a shallow clone lacks the history needed to count commits
         return f"{RELEASE}+g{commit}"
     return f"{RELEASE}.post{after}+g{commit}" if after else RELEASE
-
-
-def _git(*words: str) -> str:
-    # With --git-dir, git accepts a repository that belongs to another user. `make install` runs as root.
-    command = ["git", f"--git-dir={_SOURCE / '.git'}", *words]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603  constants
 
 
 def describe() -> str:

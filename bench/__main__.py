@@ -3,8 +3,7 @@
     python -m bench [--json FILE] [NAME ...] [--OPTION=VALUE ...]
 
 Unrecognized options are passed to the named benchmarks, as in `python -m bench net --seconds=1`.
-`--json` also saves the results to a file. After a run of all benchmarks, `python scripts/plots.py FILE`
-updates the performance page.
+`--json` also saves the results to a file. `python scripts/plots.py FILE` puts them on the performance page.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ from typing import Any, Final
 
 NAMES: Final = (
     "mix",
+    "requests",
     "relay",
     "storm",
     "renewals",
@@ -32,12 +32,10 @@ NAMES: Final = (
     "backup",
     "commands",
     "dns",
-    "kv",
     "large_zones",
     "leader_changes",
     "learners",
     "net",
-    "put",
     "queries",
     "repair",
     "shares",
@@ -68,7 +66,8 @@ def main() -> int:
     if extra_options and not options.names:
         parser.error(f"{extra_options[0]}: name the benchmark that this option applies to")
     selected = options.names or NAMES
-    print(f"# {describe_modules()}; Python {platform.python_version()}, {describe_python_build()}")
+    python = f"Python {platform.python_version()} ({describe_python_build()}), {describe_modules()}"
+    print(f"# {python}")
     failed: list[str] = []
     figures: list[dict[str, Any]] = []
     for name in selected:
@@ -79,7 +78,6 @@ def main() -> int:
     if failed:
         print(f"# failed: {', '.join(failed)}")
     if options.json is not None:
-        python = f"Python {platform.python_version()}, {describe_modules()}"
         machine = f"{os.cpu_count()} cores, {python}, {time.strftime('%Y-%m-%d')}"
         results = {"machine": machine, "figures": figures}
         options.json.write_text(json.dumps(results, indent=2) + "\n", "utf-8")
@@ -94,11 +92,12 @@ def describe_modules() -> str:
 
 def describe_python_build() -> str:
     """Report how this Python was built. Without optimizations, it is about a fifth slower."""
-    if sys.base_prefix == "/usr":
-        return "distribution build"  # Debian's build is optimized, although its CONFIG_ARGS don't show that.
-    if "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS")):
-        return "optimized build"
-    return "built without --enable-optimizations, so about a fifth slower"
+    is_distributions = (
+        sys.base_prefix == "/usr"
+    )  # Debian's is optimized, but its CONFIG_ARGS don't show that.
+    if is_distributions or "--enable-optimizations" in str(sysconfig.get_config_var("CONFIG_ARGS")):
+        return "optimized"
+    return "not optimized, so about a fifth slower"
 
 
 def run(name: str, folder: Path, figures: list[dict[str, Any]], options: list[str]) -> int:

@@ -90,19 +90,6 @@ def dnsperf(server: Server, load: Load, seconds: float, *, qps: int = 0, latenci
     return Figures(answered / took_s, spent / answered * 1e6, lost, p99_ms, answered)
 
 
-def h2load(server: Server, urls: Path, requests: int) -> Figures:
-    """Send GET requests over HTTP/2 from `LOAD_CORE`, with 10 in flight on each of 10 connections."""
-    command = ["taskset", "-c", str(LOAD_CORE), "h2load", "-c", "10", "-m", "10"]
-    before = cpu_s(server.pids)
-    output = subprocess.check_output([*command, "-n", str(requests), "-i", str(urls)], text=True)
-    spent = cpu_s(server.pids) - before
-    match = re.search(r"(?P<rate>[\d.]+) req/s.*status codes: (?P<answered>[1-9]\d*) 2xx", output, re.DOTALL)
-    if match is None:
-        raise RuntimeError(f"{server.name} answered no request of h2load: {output[-2_000:]}")
-    answered = int(match["answered"])
-    return Figures(float(match["rate"]), spent / answered * 1e6, 1 - answered / requests, answered=answered)
-
-
 def hot_queries(path: Path, keys: Sequence[bytes]) -> Load:
     """Write one TXT query for each key's `_iroh` name, in random order."""
     names = [f"_iroh.{encode_key(key)}.{ORIGIN} TXT" for key in keys]

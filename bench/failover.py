@@ -2,8 +2,7 @@
 
 Both clusters have three members and a heartbeat interval of 50 ms. Aspen uses the `lan` profile, with
 election timeouts of 150 to 300 ms. etcd uses the closest values that it allows, 300 to 600 ms. The client
-keeps a connection to each survivor, and retries until one of them acknowledges a write. The killed member is
-then restarted.
+retries at each survivor until one of them acknowledges a write. The killed member is then restarted.
 
 `--loaded` checks the opposite risk of short timeouts: a fully loaded cluster must not hold an election.
 """
@@ -11,25 +10,21 @@ then restarted.
 from __future__ import annotations
 
 import argparse
-import asyncio
-import base64
-import json
 import math
 import random
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass
+from functools import partial
+from http.client import HTTPException
 from pathlib import Path
 from statistics import median
 from typing import Protocol
 
-import aiohttp
-
-from bench import load, peers
-from bench.nodes import HOST, Cluster, NodeProcess, running
+from bench import grpc, load, peers
+from bench.nodes import Cluster, NodeProcess, running
 
 ATTEMPT_TIMEOUT_S = (
     0.15  # The timeout of one attempt. A survivor would wait longer than this for the dead leader.
@@ -39,15 +34,10 @@ GIVE_UP_S = 10
 SETTLE_S = 0.3  # The time for all members to reconnect before the next round.
 LAN_PROFILE = {"ASPEN_PROFILE": "lan"}
 ETCD_FLAGS = ("--heartbeat-interval=50", "--election-timeout=300")
+VALUE = b"x" * 100
 
-
-@dataclass(frozen=True)
-class Request:
-    """A write that is safe to retry."""
-
-    method: str
-    url: str
-    body: bytes
+Request = Callable[[], object]
+"""Attempts a write that is safe to retry, and raises an exception if it fails."""
 
 
 class Side(Protocol):
@@ -71,7 +61,12 @@ class Aspen:
     def prepare(self) -> tuple[NodeProcess, list[Request]]:
         leader = self._cluster.leader()
         survivors = [node for node in self._cluster if node is not leader]
-        return leader, [Request("PUT", f"{node.addr}/v1/kv/failover", b"x" * 100) for node in survivors]
+        return leader, [partial(self._put, node) for node in survivors]
+
+    def _put(self, node: NodeProcess) -> None:
+        answer = node.request("PUT", "/v1/kv/failover", VALUE, timeout_s=ATTEMPT_TIMEOUT_S)
+        if answer.status != 200:
+            raise HTTPException(answer.status)
 
     def kill_leader(self) -> tuple[NodeProcess, list[Request]]:
         leader, requests = self.prepare()
@@ -97,12 +92,10 @@ class Etcd:
 
     def kill_leader(self) -> tuple[peers.EtcdMember, list[Request]]:
         leader = peers.await_leader(self._members)
-        document = json.dumps(
-            {"key": base64.b64encode(b"failover").decode(), "value": base64.b64encode(b"x" * 100).decode()}
-        )
         survivors = [member for member in self._members if member is not leader]
         self._cluster.processes[leader.name].kill()
-        return leader, [Request("POST", f"{m.client_url}/v3/kv/put", document.encode()) for m in survivors]
+        put = partial(grpc.put, key=b"failover", value=VALUE, timeout_s=ATTEMPT_TIMEOUT_S)
+        return leader, [partial(put, member.client_port) for member in survivors]
 
     def revive(self, victim: object) -> None:
         assert isinstance(victim, peers.EtcdMember)
@@ -118,33 +111,24 @@ class Etcd:
 # --- the client -------------------------------------------------------------------------------
 
 
-async def _until_acknowledged(session: aiohttp.ClientSession, request: Request) -> None:
-    while True:
+def _acknowledged_at(request: Request) -> float:
+    deadline = time.perf_counter() + GIVE_UP_S
+    while time.perf_counter() < deadline:
         try:
-            async with session.request(request.method, request.url, data=request.body) as response:
-                await response.read()
-                if response.status == 200:
-                    return
-        except (aiohttp.ClientError, TimeoutError, OSError):
-            pass
-        await asyncio.sleep(RETRY_DELAY_S)
+            request()
+        except (OSError, HTTPException):
+            time.sleep(RETRY_DELAY_S)
+        else:
+            return time.perf_counter()
+    raise RuntimeError(f"no write succeeded for {GIVE_UP_S} s after the leader died")
 
 
-async def _one_round(side: Side) -> tuple[object, float]:
+def _one_round(side: Side) -> tuple[object, float]:
     """Kill the leader. Return it, along with the seconds until a survivor acknowledged a write."""
-    timeout = aiohttp.ClientTimeout(total=ATTEMPT_TIMEOUT_S)
-    async with aiohttp.ClientSession(timeout=timeout) as session:
-        victim, requests = side.kill_leader()
-        killed = time.perf_counter()
-        tries = [asyncio.ensure_future(_until_acknowledged(session, request)) for request in requests]
-        done, pending = await asyncio.wait(tries, timeout=GIVE_UP_S, return_when=asyncio.FIRST_COMPLETED)
-        elapsed_s = time.perf_counter() - killed
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
-        if not done:
-            raise RuntimeError(f"{side.name}: no write succeeded for {GIVE_UP_S} s after the leader died")
-        return victim, elapsed_s
+    victim, requests = side.kill_leader()
+    killed = time.perf_counter()
+    with ThreadPoolExecutor() as threads:
+        return victim, min(threads.map(_acknowledged_at, requests)) - killed
 
 
 def measure(sides: Sequence[Side], rounds: int, *, verbose: bool) -> dict[str, list[float]]:
@@ -155,7 +139,7 @@ def measure(sides: Sequence[Side], rounds: int, *, verbose: bool) -> dict[str, l
         for side in sides:
             # Add jitter, so that the kill can occur at any point between two heartbeats.
             time.sleep(SETTLE_S + rng.random() * 0.1)
-            victim, seconds = asyncio.run(_one_round(side))
+            victim, seconds = _one_round(side)
             times_ms[side.name].append(seconds * 1_000)
             if verbose:
                 print(f"# {side.name} {seconds * 1_000:.0f} ms", flush=True)
@@ -185,26 +169,17 @@ def report(times_ms: dict[str, list[float]]) -> None:
 
 def loaded(seconds: int, folder: Path) -> bool:
     """Saturate all three nodes with writes, and return True if no election occurred."""
+    replayer = load.Replayer(folder)
     with running(folder / "loaded", 3, settings=LAN_PROFILE) as cluster:
         before = [(node.status() or {}).get("term") for node in cluster]
         ends_at = time.monotonic() + seconds
         total = 0.0
 
         def saturate(node: NodeProcess) -> float:
-            requests = [
-                load.http_request(
-                    "PUT",
-                    f"/v1/kv/load-{node.node_id}-{i % 1_000}",
-                    f"{HOST}:{node.http_port}",
-                    b"x" * 200,
-                    "application/octet-stream",
-                )
-                for i in range(60_000)
-            ]
-            path = folder / f"press-{node.node_id}"
-            path.mkdir(exist_ok=True)
+            paths = [f"/v1/kv/load-{node.node_id}-{i}" for i in range(1_000)]
+            script = load.Script([load.http_request("PUT", path, b"x" * 200) for path in paths])
             try:
-                return load.run(node.addr, requests, path, connections=64, seconds=5).rps
+                return replayer.run(load.Plan(node.http_port, script, clients=64), [], seconds=5)["rps"]
             except RuntimeError as error:  # Requests fail during an election.
                 print(f"# {error}", flush=True)
                 return 0.0

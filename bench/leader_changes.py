@@ -11,8 +11,6 @@ succeeds, which `bench.failover` measures.
 from __future__ import annotations
 
 import argparse
-import base64
-import json
 import signal
 import sys
 import tempfile
@@ -20,7 +18,7 @@ from contextlib import closing
 from http.client import HTTPException
 from pathlib import Path
 
-from bench import load, peers
+from bench import grpc, load, peers
 from bench.nodes import http_request, running, wait_until
 from tests.support.e2e.leader_changes import (
     EVENTS,
@@ -54,19 +52,16 @@ class EtcdServers:
 
         wait_until(is_healthy, f"etcd's member {member.name} is healthy", 60.0)
 
-    def _post(self, member: int, path: str, document: dict[str, str]) -> None:
-        succeeded(http_request(self._members[member].client_port, "POST", path, json.dumps(document)))
-
     def put(self, member: int, number: int) -> None:
-        key = base64.b64encode(b"%d" % number).decode()
-        self._post(member, "/v3/kv/put", {"key": key, "value": base64.b64encode(VALUE).decode()})
+        grpc.put(self._members[member].client_port, b"%d" % number, VALUE)
 
     def leader(self) -> int:
         return self._members.index(peers.await_leader(self._members))
 
     def transfer(self, to: int) -> None:
         target_id = self._members[to].request("/v3/maintenance/status", {})["header"]["member_id"]
-        self._post(self.leader(), "/v3/maintenance/transfer-leadership", {"targetID": target_id})
+        request = grpc.message({1: int(target_id)})
+        grpc.call(self._members[self.leader()].client_port, "Maintenance/MoveLeader", request)
 
     def stop(self, member: int) -> None:
         self._end(member, signal.SIGTERM)

@@ -13,7 +13,6 @@ above 1 favors Aspen.
 from __future__ import annotations
 
 import argparse
-import base64
 import math
 import random
 import re
@@ -37,7 +36,7 @@ import dns.rcode
 import dns.rdatatype
 
 from aspen.limits import DNS_TICK_MS
-from bench.dns_load import LOAD_CORE, Figures, Load, dnsperf, h2load, medians
+from bench.dns_load import LOAD_CORE, Figures, Load, dnsperf, medians
 from bench.dns_servers import cpu_s, own_memory_mib
 from bench.load import figure_text
 from bench.mix_servers import AspenSide, Setup, Side, Site, on_core, require_success, run_command
@@ -49,9 +48,6 @@ from tests.support.programs import found
 HOSTS: Final = 5_000
 QUERIES: Final = 200_000
 COMPARED_QUERIES: Final = 100
-DOH_QUERIES: Final = 3_000
-DOH_REQUESTS_PER_S: Final = 5_000
-"""A round of DoH has a fixed number of requests, which is this times `--seconds`."""
 UPDATES_PER_S: Final = 25_000
 """More than any server manages. An update that dnsperf repeated would change nothing."""
 POPULAR_REPEATS: Final = 20
@@ -123,9 +119,6 @@ class Trial:
         if self.row.setup.is_dynamic:
             updates = self.traffic.updates(round(seconds * UPDATES_PER_S))
             return dnsperf(side, self.load("updates", updates, "-u", "-q", "20"), seconds)
-        if self.row.setup.transport == "doh":
-            urls = self._write("urls", (_doh_url(side, query) for query in self.queries[:DOH_QUERIES]))
-            return h2load(side, urls, round(seconds * DOH_REQUESTS_PER_S))
         # Continue where the last round ended. Its random names and spellings may still be in a cache.
         start = self._answered[side] % len(self.queries)
         load = self.load("queries", self.queries[start:] + self.queries[:start], "-D")
@@ -150,11 +143,6 @@ def _outline(response: dns.message.Message) -> object:
     rrsets = [*response.answer, *response.authority]
     is_signed = any(rrset.rdtype == dns.rdatatype.RRSIG for rrset in rrsets)
     return response.rcode(), is_signed, {(rrset.name, rrset.rdtype, len(rrset)) for rrset in response.answer}
-
-
-def _doh_url(side: Side, query: Query) -> str:
-    encoded = base64.urlsafe_b64encode(dns.message.make_query(*query, id=0).to_wire()).rstrip(b"=")
-    return f"https://{HOST}:{side.port}/dns-query?dns={encoded.decode()}"
 
 
 # --- measurements -----------------------------------------------------------------------------
@@ -342,7 +330,6 @@ ROWS: Final = (
     ),
     Row("tcp", "The mix over TCP", MIX, Setup(transport="tcp")),
     Row("dot", "The mix over TLS", MIX, Setup(transport="dot")),
-    Row("doh", "The mix over HTTPS", MIX, Setup(transport="doh")),
     Row("internal-mix", "The mix from internal clients", INTERNAL_MIX, Setup(is_internal=True)),
     Row("internal-service", "The addresses of a service", {"service": 1}, _SERVICE),
     Row("internal-srv", "The SRV records of a service", {"srv": 1}, _SERVICE),

@@ -16,7 +16,7 @@ from bench.dns_load import SERVER_CORE
 from bench.dns_servers import ORIGIN, TTL, ZONE, Server, write_zone
 from bench.mix_traffic import SERVICE, Traffic
 from bench.nodes import HOST, free_port
-from bench.traffic import HTTPS, Certificate, Installation, InstalledNode, https_cluster, https_port
+from bench.traffic import HTTPS, Certificate, Installation, InstalledNode, https_cluster
 from tests.support.e2e.clients import Answer
 from tests.support.e2e.cluster import environment_without_aspen
 from tests.support.peers.bind import BindPeer
@@ -35,7 +35,7 @@ class Setup:
 
     data: Literal["zone", "packets", "service", "forwarded"] = "zone"
     """With `forwarded`, the zone is on an upstream server."""
-    transport: Literal["udp", "tcp", "dot", "doh"] = "udp"
+    transport: Literal["udp", "tcp", "dot"] = "udp"
     is_signed: bool = False
     is_dynamic: bool = False
     has_query_acl: bool = False
@@ -54,11 +54,11 @@ class Setup:
     def peer(self) -> str:
         if self.data == "forwarded":
             return "dnsdist"
-        return "BIND" if self.transport in ("dot", "doh") else "Knot"
+        return "BIND" if self.transport == "dot" else "Knot"
 
     @property
     def programs(self) -> list[str]:
-        return ["h2load" if self.transport == "doh" else "dnsperf", *PEER_PROGRAMS[self.peer]]
+        return ["dnsperf", *PEER_PROGRAMS[self.peer]]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -161,8 +161,7 @@ class Site(ExitStack):
                 self._publish_packets(node)
             case "service":
                 self._register_service(node, self._folder / name)
-        tls_ports = {"dot": int(node.settings[f"{HTTPS}DOT_PORT"]), "doh": https_port(node)}
-        port = tls_ports.get(self._setup.transport, node.dns_port)
+        port = int(node.settings[f"{HTTPS}DOT_PORT"]) if self._setup.transport == "dot" else node.dns_port
         return AspenSide(name, port, (node.pid,), udp_port=node.dns_port, node=node)
 
     def _import_zone(self, node: InstalledNode) -> None:
@@ -229,6 +228,5 @@ tls own {{ cert-file "{self._certificate.cert_file}"; key-file "{self._certifica
 zone "{ZONE}" {{ type primary; file "{self._zone_file}"; notify no; }};
 """
         bind = BindPeer(self._folder / "BIND", settings)
-        http = "http default" if self._setup.transport == "doh" else ""
-        bind.options = f"minimal-responses yes; listen-on port {tls_port} tls own {http} {{ {HOST}; }};"
+        bind.options = f"minimal-responses yes; listen-on port {tls_port} tls own {{ {HOST}; }};"
         return bind

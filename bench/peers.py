@@ -26,10 +26,11 @@ class EtcdMember:
     name: str
     client_port: int
     peer_port: int
+    tls_port: int
+    """The port for clients with TLS, if the cluster has a certificate."""
     pid: int = 0
     cluster_pids: tuple[int, ...] = ()
     """The processes of all members."""
-    followers: tuple[EtcdMember, ...] = ()
 
     @property
     def client_url(self) -> str:
@@ -40,7 +41,7 @@ class EtcdMember:
         return f"http://{HOST}:{self.peer_port}"
 
     def request(self, path: str, document: dict[str, Any]) -> dict[str, Any]:
-        """Send a request to etcd's JSON gateway, and return the response."""
+        """Administer etcd with JSON. Requests that are measured use `bench.grpc`, as its clients do."""
         connection = http.client.HTTPConnection(HOST, self.client_port, timeout=5)
         try:
             connection.request("POST", path, body=json.dumps(document))
@@ -162,19 +163,20 @@ def etcd_available() -> bool:
 class EtcdCluster:
     """A running etcd cluster, whose members can be stopped and started again."""
 
-    def __init__(self, folder: Path, size: int, *flags: str) -> None:
-        self.members = [EtcdMember(f"m{i}", free_port(), free_port()) for i in range(size)]
+    def __init__(self, folder: Path, size: int, *flags: str, certificate: Certificate | None = None) -> None:
+        self.members = [EtcdMember(f"m{i}", free_port(), free_port(), free_port()) for i in range(size)]
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         """The latest process of each member, by name."""
         self._folder = folder
         self._flags = flags
+        self._certificate = certificate
         for member in self.members:
             self.start(member)
 
     def start(self, member: EtcdMember) -> None:
         size = len(self.members)
         initial = ",".join(f"{each.name}={each.peer_url}" for each in self.members)
-        command = [*etcd_command(self._folder, size, member, initial), *self._flags]
+        command = [*etcd_command(self._folder, size, member, initial, self._certificate), *self._flags]
         with open(self._folder / f"etcd-{size}-{member.name}.log", "ab") as log_file:
             process = subprocess.Popen(command, stdout=log_file, stderr=log_file, preexec_fn=end_with_parent)
         self.processes[member.name] = process
@@ -187,27 +189,35 @@ class EtcdCluster:
 
 
 @contextmanager
-def etcd(folder: Path, size: int) -> Iterator[EtcdMember]:
+def etcd(folder: Path, size: int, certificate: Certificate) -> Iterator[EtcdMember]:
     """Run an etcd cluster with default settings, and yield its leader."""
-    with closing(EtcdCluster(folder, size)) as cluster:
+    with closing(EtcdCluster(folder, size, certificate=certificate)) as cluster:
         leader = await_leader(cluster.members)
         leader.cluster_pids = tuple(member.pid for member in cluster.members)
-        leader.followers = tuple(member for member in cluster.members if member is not leader)
         yield leader
 
 
-def etcd_command(folder: Path, size: int, member: EtcdMember, initial: str) -> list[str]:
+def etcd_command(
+    folder: Path, size: int, member: EtcdMember, initial: str, certificate: Certificate | None
+) -> list[str]:
+    client_urls = member.client_url
+    tls = []
+    if certificate is not None:
+        client_urls += f",https://{HOST}:{member.tls_port}"
+        tls = [f"--cert-file={certificate.cert_file}", f"--key-file={certificate.key_file}"]
     return [
         "etcd",
         f"--name={member.name}",
         f"--data-dir={folder / f'etcd-{size}-{member.name}'}",
-        f"--listen-client-urls={member.client_url}",
+        f"--listen-client-urls={client_urls}",
         f"--advertise-client-urls={member.client_url}",
         f"--listen-peer-urls={member.peer_url}",
         f"--initial-advertise-peer-urls={member.peer_url}",
         f"--initial-cluster={initial}",
         "--initial-cluster-state=new",
+        "--logger=zap",
         "--log-level=error",
+        *tls,
     ]
 
 

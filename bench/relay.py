@@ -24,6 +24,7 @@ from typing import Final
 
 from bench import dns_load, load, peers, proxies
 from bench.dns_servers import ORIGIN, Server, cpu_s, own_memory_mib, pin, process_cpu_s, process_tree
+from bench.load import Figures
 from bench.nodes import NodeProcess, Published, http_request, sign
 from bench.traffic import (
     ASPEN,
@@ -114,9 +115,6 @@ class Relay:
         return process_cpu_s(self.pid), sum(map(process_cpu_s, children)), cpu_s(proxy)
 
 
-Figures = dict[str, float]
-
-
 class Bench:
     """Starts the servers, and measures them in interleaved rounds."""
 
@@ -191,7 +189,7 @@ class Bench:
         for _ in range(self.rounds):
             for relay in relays:
                 results[relay].append(self.run(relay, workload, counts[relay]))
-        return {relay: _medians(runs) for relay, runs in results.items()}
+        return {relay: medians_of(runs) for relay, runs in results.items()}
 
     def puts(self, relays: Sequence[Relay], workload: Workload) -> None:
         medians = self.medians([relay for relay in relays if workload.tls or relay.name != UTLS], workload)
@@ -257,8 +255,7 @@ class Bench:
             return
         packets = [sign("relay=https://relay.example./") for _ in range(DNS_NAMES)]
         for relay in relays:
-            with ThreadPoolExecutor(CLIENTS) as pool:
-                list(pool.map(partial(_put, relay), packets))
+            publish(relay, packets)
             pin(relay.pid, dns_load.SERVER_CORE)
         queries = dns_load.hot_queries(
             self.folder / "queries", [each.identity.endpoint_id for each in packets]
@@ -269,8 +266,13 @@ class Bench:
         report("relay_dns_cpu_us", {name: each.cpu_us for name, each in figures.items()})
 
 
-def _medians(runs: Sequence[Figures]) -> Figures:
+def medians_of(runs: Sequence[Figures]) -> Figures:
     return {figure: median(run[figure] for run in runs) for figure in runs[0]}
+
+
+def publish(relay: Relay, packets: Sequence[Published]) -> None:
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(partial(_put, relay), packets))
 
 
 def _put(relay: Relay, packet: Published) -> None:

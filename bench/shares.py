@@ -8,16 +8,14 @@ from __future__ import annotations
 import argparse
 import json
 import signal
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from aspen.telemetry.profiler import OTHER, PARTS
-from bench import load
 from bench.nodes import Cluster, NodeProcess, started, wait_until
-from bench.put import CONNECTIONS, packets
+from bench.traffic import Generator, describe
 
 
 class SampledNode(NodeProcess):
@@ -45,14 +43,15 @@ def sampled(folder: Path, size: int) -> Iterator[Cluster]:
         yield cluster
 
 
-def bench(size: int, folder: Path, seconds: int) -> None:
+def bench(size: int, folder: Path, puts: int) -> None:
     with sampled(folder / "nodes", size) as cluster:
         leader = cluster.leader()
         assert isinstance(leader, SampledNode)
-        make = packets(leader)
-        result = load.run(
-            leader.addr, make(seconds * 12_000), folder, connections=CONNECTIONS, seconds=seconds
-        )
+        with Generator(folder).prepared([leader.http_port], puts, tls=False, connection="reuse") as run:
+            run.proceed()
+            result = run.summary()
+        if result.failed:
+            raise RuntimeError(f"PUTs failed: {describe(result.failures)}")
         assert leader.process is not None
         leader.process.send_signal(signal.SIGTERM)
         wait_until(leader.samples.exists, "the leader has written its samples", 15)
@@ -64,15 +63,12 @@ def bench(size: int, folder: Path, seconds: int) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.shares", description=__doc__)
-    parser.add_argument("--seconds", type=int, default=4)
+    parser.add_argument("--puts", type=int, default=12_000)
     parser.add_argument("--sizes", default="1,3", help="cluster sizes, separated by commas")
     options = parser.parse_args()
-    if not load.available():
-        print("# shares: needs wrk (Debian: apt-get install wrk)", file=sys.stderr)
-        return 1
     for size in map(int, options.sizes.split(",")):
         with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
-            bench(size, Path(folder), options.seconds)
+            bench(size, Path(folder), options.puts)
     return 0
 
 

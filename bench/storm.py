@@ -36,8 +36,9 @@ import dns.exception
 
 from bench import peers
 from bench.dns_servers import ORIGIN, cpu_s
+from bench.load import Figures
 from bench.nodes import HOST, Published, dns_query, http_request, sign, texts
-from bench.relay import Figures, Relay, report
+from bench.relay import Relay, report
 from bench.traffic import (
     ASPEN,
     IROH,

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -33,7 +33,6 @@ BASELINE: Final = "baseline"
 IROH: Final = "iroh-dns-server"
 LINE_STARTS: Final = {ASPEN: "bench: ", UTLS: "bench: utls_", BASELINE: "# baseline: "}
 
-SOURCE: Final = Path(__file__).with_name("publisher")
 SERVER_NAME: Final = "localhost"
 HTTPS: Final = "ASPEN_DNS_SERVER_HTTPS_CONFIG_"
 """The prefix of the settings in `[dns_server.https_config]`."""
@@ -95,33 +94,40 @@ class Run:
         return Summary(**self.read())
 
 
+def build_generator(name: str, folder: Path) -> Path:
+    """Compiles one of the load generators, `publisher` or `replay`, and returns the program."""
+    if shutil.which("go") is None:
+        raise SystemExit("# the load generator needs Go 1.19 or newer (Debian: apt-get install golang-go)")
+    source = Path(__file__).with_name(name)
+    subprocess.run(["go", "build", "-buildvcs=false", "-o", folder / name, "."], cwd=source, check=True)
+    return folder / name
+
+
+@contextmanager
+def prepared_run(command: Sequence[str]) -> Iterator[Run]:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, preexec_fn=end_with_parent
+    ) as process:
+        try:
+            run = Run(process)
+            run.read()
+            yield run
+        finally:
+            process.kill()
+
+
 class Generator:
     """The compiled load generator. Each run gets endpoints that no earlier run has used."""
 
     def __init__(self, folder: Path) -> None:
-        if shutil.which("go") is None:
-            raise SystemExit(
-                "# the load generator needs Go 1.19 or newer (Debian: apt-get install golang-go)"
-            )
-        self._program = folder / "publisher"
+        self._program = build_generator("publisher", folder)
         self._endpoints_used = 0
-        subprocess.run(["go", "build", "-buildvcs=false", "-o", self._program, "."], cwd=SOURCE, check=True)
 
-    @contextmanager
-    def prepared(self, ports: Sequence[int], count: int, **flags: object) -> Iterator[Run]:
+    def prepared(self, ports: Sequence[int], count: int, **flags: object) -> AbstractContextManager[Run]:
         """Prepares a run of `count` endpoints. The flags are those of bench/publisher/main.go."""
         flags |= {"ports": ",".join(map(str, ports)), "first": self._endpoints_used, "count": count}
         self._endpoints_used += count
-        command = [str(self._program), *(f"-{name}={value}" for name, value in flags.items())]
-        with subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, preexec_fn=end_with_parent
-        ) as process:
-            try:
-                run = Run(process)
-                run.read()
-                yield run
-            finally:
-                process.kill()
+        return prepared_run([str(self._program), *(f"-{name}={value}" for name, value in flags.items())])
 
 
 @dataclass(frozen=True)

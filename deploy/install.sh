@@ -97,8 +97,8 @@ install_program() {
   [[ ! -e "$destdir$home" ]] || mv "$destdir$home" "$destdir$home.old"
   mv "$destdir$home.prepared" "$destdir$home"
   rm -rf "$destdir$home.old" "$destdir$home/source-version"
-  ln -sfn "$home/bin/aspen" "$destdir$prefix/bin/aspen"
-  ln -sfn "$home/bin/aspen-node" "$destdir$prefix/bin/aspen-node"
+  # Copies, not links: SELinux gives a service network access only if its entry script has the label of a bin directory.
+  install -m 0755 "$destdir$home"/bin/{aspen,aspen-node} "$destdir$prefix/bin"
 }
 
 # Generates the manual page and the shell completion from the installed program, so that they always match it.

@@ -21,7 +21,7 @@ import typer
 
 from aspen.build import version
 from aspen.cli.failures import EXIT_CODES
-from aspen.cli.main import TRACEBACK_VARIABLE, app
+from aspen.cli.root import TRACEBACK_VARIABLE, app
 
 DESCRIPTION: Final = """\
 Aspen is a highly available authoritative DNS server whose nodes replicate their data with Raft. The same

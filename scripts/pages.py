@@ -722,10 +722,10 @@ def _blocking_annotation(annotation: Any, function: Any, imports: Imports) -> An
     for name in namespace.keys() & re.findall(r"(?<![\w.])[A-Za-z]\w*", text):
         if inspect.ismodule(namespace[name]):
             continue
-        # A type alias doesn't record its module. All those in use are defined next to `KvCalls`.
+        # A type alias doesn't record its module. All but one are defined next to `KvCalls`.
         is_alias = getattr(namespace[name], "__name__", None) != name
-        module = KvCalls.__module__ if is_alias else namespace[name].__module__
-        imports[module].add(name)
+        neighbor = exports.HealthCheck if name == "Checks" else KvCalls
+        imports[(neighbor if is_alias else namespace[name]).__module__].add(name)
     return _Verbatim(text)
 
 

@@ -1,9 +1,10 @@
-"""Generates the tables and the chart in docs/explanation/performance.md from one whole run of `make bench`.
+"""Generates the tables and the chart in docs/explanation/performance.md, and the table in the README.
 
     .venv/bin/python scripts/plots.py bench.json
 
-The page shows the rows of `bench.mix` and the results that `TABLES` lists. All results are copied to
-docs/explanation/performance.json.
+The page shows the rows of `bench.mix` and `bench.requests`, and the results that `TABLES` lists. All results
+are kept in docs/explanation/performance.json. A run of only some benchmarks replaces their results, and the
+page then says when they were measured.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from bench import mix
+from bench import mix, requests
 from bench.dns_load import Figures
 
 Figure = dict[str, Any]
@@ -26,6 +27,7 @@ DOCS: Final = Path(__file__).parents[1] / "docs" / "explanation"
 FIGURES: Final = DOCS / "performance.json"
 PLOT: Final = DOCS / "performance.svg"
 PAGE: Final = DOCS / "performance.md"
+README: Final = DOCS.parents[1] / "README.md"
 GENERATED: Final = re.compile(
     r"(?P<begin><!-- figures: (?P<table>\w+) -->).*?(?P<end><!-- end -->)", re.DOTALL
 )
@@ -43,7 +45,6 @@ TABLES: Final = {
         "relay_nginx_rps": "The same behind nginx",
         "relay_renewal_rps": "Renewals per second, a new TLS connection each",
         "utls_relay_renewal_rps": "The same with utls",
-        "relay_put_rps": "New keys per second, persistent connections",
         "relay_tls_lone_p50_ms": "Median latency of a lone TLS client (ms)",
         "relay_idle_kib": "Memory per idle TLS connection (KiB)",
         "renewal_300_per_s_disk_bytes": "Bytes written to disk per renewal",
@@ -109,14 +110,6 @@ TABLES: Final = {
         "aliases_20000_in_10000_3node_without_cpu_percent": "Idle leader with 10,000 zones (% of a core)",
         "aliases_20000_in_10000_3node_with_cpu_percent": "The same with their aliases (% of a core)",
     },
-    "store": {
-        "put_1node_rps": "Writes per second, one node",
-        "put_3node_rps": "Writes per second, three nodes",
-        "put_1node_lone_p50_ms": "Median latency of a lone writer, one node (ms)",
-        "put_3node_lone_p50_ms": "The same on the leader of three nodes (ms)",
-        "kv_get_linearizable_rps": "Linearizable reads per second",
-        "kv_scan_100_stale_rps": "Stale scans of 100 keys per second",
-    },
     "operations": {
         "snapshot_1m_s": "Sending a snapshot to a new member (s)",
         "backup_1m_s": "Making a backup (s)",
@@ -151,7 +144,8 @@ TABLES: Final = {
 """For each table on the page, the names and labels of its results."""
 
 BARS: Final = {
-    "relay_tls_rps": "New pkarr keys over TLS",
+    "requests_pkarr_get_rps": "pkarr GETs",
+    "requests_pkarr_put_tls_rps": "New pkarr keys over TLS",
     "relay_renewal_rps": "pkarr renewals over TLS",
     "storm_single_10x_goodput_rps": "PUTs in a reconnect storm",
     "relay_dns_qps": "DNS queries",
@@ -159,11 +153,26 @@ BARS: Final = {
     "dns_million_qps": "DNS queries for pkarr names",
     "dns_nsec3_nxdomain_qps": "NSEC3 denials",
     "signing_50000_with_nsec3_s": "Signing a zone",
-    "put_3node_rps": "Writes on three nodes",
-    "put_3node_lone_p50_ms": "Latency of a single write",
-    "kv_get_linearizable_rps": "Linearizable reads",
+    "requests_doh_rps": "DNS over HTTPS",
+    "requests_put_3_rps": "Puts on three nodes",
+    "requests_put_3_lone_p50_ms": "Latency of a lone put",
+    "requests_get_rps": "Linearizable gets",
 }
 """The results in the chart."""
+
+HEADLINES: Final = {
+    "mix_qps": (
+        "DNS queries per second on one core, for [a mix](docs/explanation/performance.md#resolver-traffic) "
+        "of addresses, CNAME, MX, HTTPS, wildcard and missing names in random letter case"
+    ),
+    "relay_renewal_rps": (
+        "pkarr renewals per second on one node, with a new TLS connection each (as iroh sends them). "
+        "Only Aspen syncs them to disk before it responds"
+    ),
+    "requests_put_3_rps": "Durable puts of keys per second on three nodes, with etcd over gRPC",
+    "requests_get_rps": "Linearizable gets per second on one node, with etcd over gRPC",
+}
+"""The results in the README."""
 
 DISPLAY_NAMES: Final = {
     "knot": "Knot",
@@ -182,10 +191,21 @@ def by_name(results: Results) -> dict[str, Figure]:
     return {figure["name"]: figure for figure in results["figures"]}
 
 
+def merged(recorded: Results, new: Results) -> Results:
+    """Replace all results of the benchmarks that ran again. `reruns` has the machine and date of each."""
+    benchmarks = dict.fromkeys(figure["bench"] for figure in new["figures"])
+    kept = [figure for figure in recorded["figures"] if figure["bench"] not in benchmarks]
+    if not kept:
+        return new
+    reruns = recorded.get("reruns", {}) | dict.fromkeys(benchmarks, new["machine"])
+    return {"machine": recorded["machine"], "reruns": reruns, "figures": kept + new["figures"]}
+
+
 def missing_results(results: Results) -> list[str]:
     """Return the names of the results that the page needs, but that have failed or weren't measured."""
     measured = {figure["name"] for figure in results["figures"] if figure["aspen"] is not None}
     needed = [f"{row.prefix}_qps" for row in MIX_ROWS]
+    needed += [f"{row.prefix}_{row.figure}" for row in requests.ROWS]
     needed += [name for labels in TABLES.values() for name in labels]
     return [name for name in needed if name not in measured]
 
@@ -258,6 +278,27 @@ def mix_table(figures: dict[str, Figure]) -> str:
     return "\n".join([mix.TABLE_HEADING, *lines])
 
 
+def requests_table(figures: dict[str, Figure]) -> str:
+    heading = ["Row", "Measurement", "Aspen", "Peer", "Ratio", "Aspen's CPU (µs)", "Peer's CPU (µs)"]
+    lines = [_row(heading), "|---" * len(heading) + "|"]
+    for row in requests.ROWS:
+        figure = figures[f"{row.prefix}_{row.figure}"]
+        cpu = figures.get(f"{row.prefix}_cpu_us")
+        cpu_cells = [_number(cpu["aspen"]), _number(cpu["peer"])] if cpu else ["", ""]
+        compared = [_number(figure["aspen"]), f"{row.site.peer} {_number(figure['peer'])}"]
+        lines.append(_row([f"`{row.name}`", row.description, *compared, f"{factor(figure):.2f}", *cpu_cells]))
+    return "\n".join(lines)
+
+
+def headline_table(figures: dict[str, Figure]) -> str:
+    lines = ["| Measurement | Aspen | Its peer in the same run |", "|---|---|---|"]
+    for name, label in HEADLINES.items():
+        figure = figures[name]
+        ours, theirs = (_number(float(f"{figure[side]:.3g}")) for side in ("aspen", "peer"))
+        lines.append(_row([label, ours, f"{_peer_name(figure)}: {theirs}"]))
+    return "\n".join(lines)
+
+
 def _row(cells: list[str]) -> str:
     return f"| {' | '.join(cells)} |"
 
@@ -276,19 +317,24 @@ def update_page(page: str, results: Results) -> str:
     """Return the page with its generated parts replaced."""
     parts = {name: table(labels, by_name(results)) for name, labels in TABLES.items()}
     parts["mix"] = mix_table(by_name(results))
-    parts["machine"] = f"Measured on {results['machine']}."
+    parts["requests"] = requests_table(by_name(results))
+    parts["headlines"] = headline_table(by_name(results))
+    reruns = [
+        f"`{name}` ran separately, on {machine}." for name, machine in results.get("reruns", {}).items()
+    ]
+    parts["machine"] = "\n".join([f"Measured on {results['machine']}.", *reruns])
     return GENERATED.sub(lambda found: f"{found['begin']}\n\n{parts[found['table']]}\n\n{found['end']}", page)
 
 
 def main() -> None:
-    results = json.loads(Path(sys.argv[1]).read_text("utf-8"))
+    results = merged(*(json.loads(path.read_text("utf-8")) for path in (FIGURES, Path(sys.argv[1]))))
     if missing := missing_results(results):
         sys.exit(
-            f"The page needs a whole run of `make bench`, but these results are missing: {', '.join(missing)}"
+            f"The page needs all rows of a benchmark, but these results are missing: {', '.join(missing)}"
         )
-    page = update_page(PAGE.read_text("utf-8"), results)
+    for page in (PAGE, README):
+        page.write_text(update_page(page.read_text("utf-8"), results), "utf-8")
     PLOT.write_text(svg(results), "utf-8")
-    PAGE.write_text(page, "utf-8")
     FIGURES.write_text(json.dumps(results, indent=2) + "\n", "utf-8")
 
 

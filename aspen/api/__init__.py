@@ -43,8 +43,8 @@ from aspen.operations.checks import CheckConfig as CheckConfig
 from aspen.state.kv.commands import Compare as Compare
 from aspen.state.kv.commands import CompareTarget as CompareTarget
 from aspen.state.kv.commands import Comparison as Comparison
+from aspen.state.kv.commands import KvChange as KvChange
 from aspen.state.kv.commands import TxnDelete as TxnDelete
 from aspen.state.kv.commands import TxnGet as TxnGet
 from aspen.state.kv.commands import TxnPut as TxnPut
-from aspen.state.kv.revisions import KvChange as KvChange
 from aspen.state.ports import Consistency as Consistency

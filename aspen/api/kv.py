@@ -32,6 +32,7 @@ from aspen.state.kv import commands
 from aspen.state.kv.commands import Compare, KvPlainCommand, KvResult, KvTxnResult, LeaseResult, TxnOp
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import KvEvent, KvPage, KvRange, LmdbKv, prefix_range
+from aspen.state.kv.validation import validate_key
 from aspen.state.ports import QUARANTINED, Consistency, Proposer, propose_kv
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.variants.intermediaries import Intermediaries
@@ -255,7 +256,7 @@ class KvClient:
         Raises `KeyValueStoreError.NotFound` if the key doesn't exist.
         """
         key_bytes = to_bytes(key, "a key")
-        commands.validate_key(key_bytes)
+        validate_key(key_bytes)
         await self._read_barrier(consistency)
         entry = self._node.kv.get(key_bytes, revision)
         if entry is None:

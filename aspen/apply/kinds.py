@@ -29,7 +29,7 @@ from aspen.http.permissions import ALL_ZONES, check_self_contained, validate_per
 from aspen.http.tokens import check_expiry, check_token_name
 from aspen.limits import TSIG_SECRET_MIN_BYTES
 from aspen.operations.checks import CheckConfig
-from aspen.operations.registry import check_label
+from aspen.operations.registry import parse_service
 from aspen.zones.forwarding.admin import parse_rule
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -122,8 +122,8 @@ class _Checks(ObjectKind[CheckConfig]):
     example = CheckConfig("https://example.com/", ("192.0.2.254",))
 
     def normalize(self, name: str, value: CheckConfig) -> tuple[str, CheckConfig]:
-        check_label("service", name)
-        return name, validate_config(value, allow_local=True)  # Only the node knows, so a dry run follows.
+        # Only the node knows whether local addresses are allowed, so a dry run follows.
+        return parse_service(name), validate_config(value, allow_local=True)
 
     async def read_all(self, client: NodeCalls) -> dict[str, CheckConfig]:
         names = [check.service for check in (await Services(client).list_checks()).checks]

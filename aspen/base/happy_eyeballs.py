@@ -32,13 +32,13 @@ def interleave_families(addresses: Sequence[Any]) -> list[Any]:
     return sorted(rank_in_family, key=rank_in_family.__getitem__)
 
 
-def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Open a TCP connection without an event loop. Raises `OSError`.
+def connect(hosts: Sequence[str], port: int, timeout_s: float) -> socket.socket:
+    """Open a TCP connection to one of `hosts`, without an event loop. Raises `OSError`.
 
     `timeout_s` limits the time to connect, and also becomes the timeout of the returned socket.
     """
     deadline = time.monotonic() + timeout_s
-    results = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    results = [each for host in hosts for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
     families = {address: family for family, _, _, _, address in results}
     untried = interleave_families(list(families))
     error = 0

@@ -1,4 +1,4 @@
-"""The rules for a token secret that the user supplies.
+"""The rules for a token secret that the user supplies, and the hiding of tokens in URLs.
 
 Only a fast hash of a secret is stored, so the secret must be too random to guess from a backup. No test can
 prove that. These rules reject what was obviously typed, counted or repeated.
@@ -10,6 +10,7 @@ import re
 from itertools import pairwise
 from typing import Final
 
+from aspen.base.z32 import KEY_CHARS
 from aspen.errors import FieldError
 from aspen.limits import TOKEN_SECRET_MAX_CHARS, TOKEN_SECRET_MIN_CHARS
 
@@ -20,6 +21,19 @@ _MIN_CHARACTERS: Final = 7
 _MIN_PAIRS: Final = 18
 _MIN_STEPS: Final = 9
 _ADVICE: Final = "generate one with `openssl rand -hex 32`"
+_LONG_SEGMENT: Final = re.compile(rf"(\bhttps?://[^/\s]*)|(?<=/)[^/\s]{{{TOKEN_SECRET_MIN_CHARS},}}")
+"""The first group skips the host of a URL."""
+_PUBLIC_KEY: Final = re.compile(rf"[13-9a-km-uw-z]{{{KEY_CHARS}}}")
+
+
+def hide_url_tokens(text: str) -> str:
+    """Redact whatever may be a token in a request's path, or in the URLs of a text.
+
+    A client may misplace or mangle its token, so this hides every long segment that isn't a public key.
+    """
+    return _LONG_SEGMENT.sub(
+        lambda match: match[0] if match[1] or _PUBLIC_KEY.fullmatch(match[0]) else "[redacted]", text
+    )
 
 
 def bare_secret(name: str, text: str) -> str:

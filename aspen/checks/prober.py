@@ -21,14 +21,14 @@ from aspen.checks.core.config import ServiceCheck, Target, address_family, is_lo
 from aspen.checks.core.contact import ContactFilter
 from aspen.checks.core.verdicts import Ballot, ProbeResult, VerdictTracker
 from aspen.checks.store import CheckStore
-from aspen.client.probes import HttpProber, describe_error, probe_tcp
-from aspen.client.services import describe_timeout
+from aspen.client.probes import Probes, describe_error
 from aspen.operations.checks import AddressState
 
 log = structlog.get_logger("aspen.checks")
 
 _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """These errors say that this node is short of resources, and nothing about the address."""
+_DENIALS: Final = frozenset({errno.EACCES, errno.EPERM})
 _ROUTING_ERRORS: Final = frozenset({errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 
 
@@ -68,7 +68,7 @@ class Prober:
         self._next_start_s = 0.0
         self._to_repeat: set[str] = set()
         """The probes whose last result was discarded. They run again as soon as there is contact."""
-        self._http = {insecure: HttpProber(insecure=insecure) for insecure in (False, True)}
+        self._probes = Probes()
 
     def wake(self) -> None:
         """Start tracking the contact, which nobody does while the cluster has no checks."""
@@ -195,32 +195,23 @@ class Prober:
         probe = target.probe
         if not self._allow_local and is_local(probe.address):
             return ProbeResult("abstaining", "this node doesn't have the setting check_local")
-        if probe.endpoint.scheme == "https":
-            await self._http[probe.insecure].load_tls_context()  # This must not use up the server's time.
-        timeout_s = probe.timeout_ms / 1_000
         try:
-            async with asyncio.timeout(timeout_s):
-                failure = await self._connect(target)
-        except TimeoutError:
-            failure = describe_timeout(timeout_s)
+            failure = await self._probes.run(
+                self._owners[target.probe_id].parsed,
+                probe.timeout_ms / 1_000,
+                address=probe.address,
+                insecure=probe.insecure,
+                contains=probe.contains,
+            )
         except OSError as error:
             return self._classify(target, error)
         return ProbeResult("passing") if failure is None else ProbeResult("failing", failure)
-
-    async def _connect(self, target: Target) -> str | None:
-        """Run a probe. Return None if it passes, or else the reason."""
-        probe = target.probe
-        if probe.endpoint.scheme == "tcp":
-            await probe_tcp(probe.address, probe.endpoint.port)
-            return None
-        url = self._owners[target.probe_id].config.check
-        return await self._http[probe.insecure].probe(url, address=probe.address, contains=probe.contains)
 
     def _classify(self, target: Target, error: OSError) -> ProbeResult:
         reason = describe_error(error)
         if isinstance(error, ssl.SSLError):  # Its code is not an errno.
             return ProbeResult("failing", reason)
-        if error.errno in _LOCAL_ERRORS:
+        if error.errno in _LOCAL_ERRORS or (error.errno in _DENIALS and _is_denied_here(target)):
             return ProbeResult("abstaining", f"this node can't open a connection: {reason}")
         family = address_family(target.probe.address)
         if error.errno in _ROUTING_ERRORS and not any(map(_has_route, self._route_samples(target))):
@@ -239,6 +230,22 @@ class Prober:
         others = (other.probe.address for other in reversed(list(targets)))
         same_family = (other for other in others if address_family(other) == address_family(address))
         return [address, *islice(same_family, limits.CHECK_ROUTE_LOOKUPS)]
+
+
+def _is_denied_here(target: Target) -> bool:
+    """Return True if this node's own kernel forbids a probe's connection, as SELinux may.
+
+    The rejection by a server's IPv6 firewall has the same error code, but is a failure of that server. It
+    arrives only after `connect` has returned.
+    """
+    probe = target.probe
+    family = socket.AF_INET if address_family(probe.address) == 4 else socket.AF_INET6
+    try:
+        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+            sock.connect((probe.address, probe.endpoint.port))
+    except OSError as error:
+        return error.errno in _DENIALS
+    return False
 
 
 def _has_route(address: str) -> bool:

@@ -151,7 +151,7 @@ class CheckStore:
             prefix_range(_DECISIONS), limits.KV_SCAN_MAX, limits.KV_SCAN_BYTES, keys_only=True
         )
         names = (entry.key.removeprefix(_DECISIONS).decode("latin-1") for entry in page.entries)
-        return [name for name in names if registry.is_label(name)]
+        return [name for name in names if registry.is_service(name)]
 
     def service_entries(self, service: str) -> tuple[KvEntry, ...]:
         """Return the keys of a service in the registry."""
@@ -184,7 +184,7 @@ class CheckStore:
         if not key.startswith(registry.PREFIX):
             return False
         service, _, instance_id = key.removeprefix(registry.PREFIX).decode("latin-1").partition("/")
-        if not registry.is_label(service) or not CHECK_CONFIGS.exists(self._settings, service):
+        if not registry.is_service(service) or not CHECK_CONFIGS.exists(self._settings, service):
             return False
         check = self.checks().get(service)
         return check is not None and instance_id in check.targets

@@ -16,11 +16,13 @@ import json
 import logging
 import os
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
+from itertools import chain
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, TypeVar
+from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, TypeVar
 
 import typer
 
@@ -48,7 +50,7 @@ Addrs = Annotated[
     list[str] | None,
     option(
         "--addr URL",
-        "HTTP address of a node. Repeat the option or use commas to list several nodes for failover.",
+        "URL of a node, or of a name with several nodes' addresses. Repeat it or use commas to list more.",
         envvar="ASPEN_ADDR",
         show_envvar=True,
         show_default=DEFAULT_ADDR,
@@ -124,11 +126,18 @@ class Output(Options):
             print(text, file=sys.stderr, flush=True)
 
 
+class Target(NamedTuple):
+    """A node: a URL, and which address of its host name to connect to."""
+
+    addr: str
+    ip: str | None = None
+
+
 class Nodes(Output):
     """The --addr and --token options, and methods that send requests to those nodes."""
 
     find_default_token: ClassVar[Callable[[Sequence[str]], str | None]] = lambda _addrs: None
-    """Finds the token for these addresses. `main.py` sets it, because the lookup imports this module."""
+    """Finds the token for these addresses. `root.py` sets it, because the lookup imports this module."""
 
     def __init__(self, as_json: Json = False, addr: Addrs = None, token: Token = None) -> None:
         super().__init__(as_json)
@@ -138,19 +147,45 @@ class Nodes(Output):
         self.explicit_addrs = split_list(addr or ())
         """The addresses from --addr or ASPEN_ADDR. Empty if the default is used."""
         self.listed_addrs = self.explicit_addrs or [DEFAULT_ADDR]
+        self._looked_up_s = time.monotonic()
+
+    @property
+    def addrs(self) -> list[str]:
+        """The URLs in the order in which to try them, for a client that looks up names itself."""
+        if len(self.listed_addrs) == 1:
+            return self.listed_addrs
+        return list(dict.fromkeys(target.addr for target in self.targets))
 
     @cached_property
-    def addrs(self) -> list[str]:
-        """The addresses in the order in which to try them, starting with the first node that responds.
+    def targets(self) -> list[Target]:
+        """The nodes in the order in which to try them, starting with the first that responds."""
+        return self._find_targets([])
+
+    def _find_targets(self, known: list[Target]) -> list[Target]:
+        """Look up the names. One that can't be resolved keeps its `known` nodes.
 
         A request's own timeout is a poor way to notice a node that hangs. It can be many minutes, and it
         leaves the outcome of a write unknown. A node that is only slow stays in the list as the last resort.
         """
-        listed = self.listed_addrs
-        if len(listed) == 1:
-            return listed
-        first = next((index for index, addr in enumerate(listed) if _responds(addr)), 0)
-        return listed[first:] + listed[:first]
+        self._looked_up_s = time.monotonic()
+        groups = [_look_up(addr, known) for addr in self.listed_addrs]
+        targets = [target for group in groups for target in group]
+        if len(targets) == 1:
+            return targets
+        # A command stays with its node for as long as it can, because it may have begun something there.
+        candidates = chain(set(known[:1]) & set(targets), chain.from_iterable(map(_reachable_first, groups)))
+        first = targets.index(next(filter(_responds, candidates), targets[0]))
+        return targets[first:] + targets[:first]
+
+    def require_one_machine(self) -> None:
+        """Refuse a name of several machines, for a command that changes the node that it happens to reach."""
+        for target in self.targets:
+            ips = [str(ip) for addr, ip in self.targets if addr == target.addr and ip]
+            if len(ips) > 1:
+                raise InputError(
+                    f"this command changes one node, but {target.addr} stands for {', '.join(sorted(ips))}: "
+                    "pass that node's own address in --addr, or run the command on its machine without --addr"
+                )
 
     @cached_property
     def token(self) -> str | None:
@@ -165,8 +200,8 @@ class Nodes(Output):
         """
         from aspen.client.plain import BlockingNodeClient, finish
 
-        def open_client(addr: str) -> AbstractAsyncContextManager[NodeCalls]:
-            return nullcontext(BlockingNodeClient(addr, token=self.token))
+        def open_client(addr: str, ip: str | None) -> AbstractAsyncContextManager[NodeCalls]:
+            return nullcontext(BlockingNodeClient(addr, token=self.token)._at(ip))
 
         return finish(self._with_failover(open_client, action, repeatable=repeatable))
 
@@ -187,7 +222,7 @@ class Nodes(Output):
         """
         from aspen.client.plain import BlockingClusterClient, BlockingNodeClient
 
-        nodes = [BlockingNodeClient(addr, token=self.token) for addr in self.addrs]
+        nodes = [BlockingNodeClient(addr, token=self.token)._at(ip) for addr, ip in self.targets]
         return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
 
     def call_async(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
@@ -196,7 +231,9 @@ class Nodes(Output):
 
         from aspen.client import NodeClient
 
-        return asyncio.run(self._with_failover(lambda addr: NodeClient(addr, token=self.token), action))
+        return asyncio.run(
+            self._with_failover(lambda addr, ip: NodeClient(addr, token=self.token)._at(ip), action)
+        )
 
     def call_zones_async(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         """Like `call_zones`, for an action that needs an event loop."""
@@ -206,7 +243,7 @@ class Nodes(Output):
 
         return asyncio.run(
             self._with_failover(
-                lambda addr: nullcontext(ThreadedNodeClient(addr, token=self.token)),
+                lambda addr, ip: nullcontext(ThreadedNodeClient(addr, token=self.token)._at(ip)),
                 lambda client: action(self._zones(client)),
             )
         )
@@ -216,10 +253,15 @@ class Nodes(Output):
         import asyncio
 
         from aspen.client import Client, NodeClient
+        from aspen.client.calls import parse_url
+        from aspen.client.failover import has_name
 
         async def run() -> T:
             first, *others = self.addrs
-            client = Client(self.addrs, token=self.token) if others else NodeClient(first, token=self.token)
+            # With one fixed node, an address that is wrong is reported at once, and not after retries.
+            may_fail_over = others or has_name(parse_url(first))
+            token = self.token
+            client = Client(self.addrs, token=token) if may_fail_over else NodeClient(first, token=token)
             async with client:
                 return await action(client)
 
@@ -227,7 +269,7 @@ class Nodes(Output):
 
     async def _with_failover(
         self,
-        open_client: Callable[[str], AbstractAsyncContextManager[C]],
+        open_client: Callable[[str, str | None], AbstractAsyncContextManager[C]],
         action: Callable[[C], Awaitable[T]],
         *,
         repeatable: bool = False,
@@ -237,11 +279,16 @@ class Nodes(Output):
         The rerun must send the same request. So give each write an action of its own, and make the reads that
         it depends on in an earlier one.
         """
+        from aspen.limits import CLIENT_LOOKUP_MS
+
+        is_outdated = time.monotonic() - self._looked_up_s > CLIENT_LOOKUP_MS / 1_000
+        if is_outdated and any(target.ip for target in self.targets):
+            self.targets = self._find_targets(self.targets)
         keys = self._write_keys()
         answered = keys.answered
         failures: list[ClientError] = []
-        for addr in self.addrs:
-            async with open_client(addr) as client:
+        for target in self.targets:
+            async with open_client(*target) as client:
                 try:
                     return await action(client)
                 except ClientError as error:
@@ -253,7 +300,7 @@ class Nodes(Output):
                         raise
                     keys.rewind(error)
                     failures.append(error)
-            self.addrs = [*self.addrs[1:], addr]  # Later requests shouldn't wait for this node again.
+            self.targets = [*self.targets[1:], target]  # Later requests shouldn't wait for this node again.
         raise keys.unresolved or _all_unavailable(failures)
 
     def _write_keys(self) -> KeySequence:
@@ -324,11 +371,37 @@ async def probe(client: NodeCalls) -> None:
     await client.exchange("GET", path, query=None, body=None, headers=None, timeout_ms=CLIENT_PROBE_MS)
 
 
-def _responds(addr: str) -> bool:
+def _look_up(addr: str, known: list[Target]) -> list[Target]:
+    """Return the nodes that a URL stands for."""
+    from aspen.client.calls import parse_url
+    from aspen.client.failover import has_name
+    from aspen.client.plain import look_up
+
+    url = parse_url(addr)
+    ips = look_up(url) if has_name(url) else []
+    if not ips:
+        return [target for target in known if target.addr == addr] or [Target(addr)]
+    if sorted(":" in ip for ip in ips) == [False, True]:
+        return [Target(addr)]  # One machine has both addresses, and each connection takes whichever works.
+    return [Target(addr, ip) for ip in ips]
+
+
+def _reachable_first(group: list[Target]) -> list[Target]:
+    from aspen.client.calls import parse_url
+    from aspen.client.plain import reachable_first
+
+    if len(group) == 1:
+        return group
+    addr = group[0].addr
+    ips = reachable_first([ip for _, ip in group if ip], parse_url(addr).tcp_port)
+    return [Target(addr, ip) for ip in ips]
+
+
+def _responds(target: Target) -> bool:
     from aspen.client.plain import BlockingNodeClient, finish
 
     try:
-        finish(probe(BlockingNodeClient(addr)))
+        finish(probe(BlockingNodeClient(target.addr)._at(target.ip)))
     except ClientUnavailable:
         return False
     return True
@@ -392,7 +465,7 @@ def json_text(value: Any) -> str:
 
 def print_json(value: Any) -> None:
     # If standard output can't be written, report that as plain text even with --json. Because output is
-    # buffered, the same failure may instead surface in `main`, which always reports it as plain text.
+    # buffered, the same failure may instead surface in `run_command`, which always uses plain text.
     with report_errors(as_json=False):
         print(json_text(value))
 

@@ -78,13 +78,13 @@ def report_errors(*, as_json: bool) -> Iterator[None]:
     except AspenError as error:
         _exit_with_error(error, as_json)
     except BrokenPipeError:
-        raise  # The reader closed the pipe. `main` exits without a message.
+        raise  # The reader closed the pipe. `run_command` exits without a message.
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:
         # A bad path is a usage error.
         _exit_with_error(InputError(f"{error.filename}: {error.strerror}"), as_json)
     except OSError as error:
         # The error may have come from standard output itself. In that case this flush raises it again, and
-        # `main` reports it instead.
+        # `run_command` reports it instead.
         sys.stdout.flush()
         _exit_with_error(
             AspenError(f"{error.filename or 'input or output'}: {error.strerror or error}"), as_json

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
     from aspen.operations.registry import ListedInstance
 
-Name = Annotated[str, argument("SERVICE", "Name of the service. May contain a-z, 0-9 and -.")]
+Name = Annotated[str, argument("SERVICE", "Name of the service. May contain letters, digits, - and _.")]
 
 
 class _NewAlias(NamedTuple):
@@ -56,8 +56,9 @@ def check(
         str,
         option(
             "--check CHECK",
-            "tcp:PORT, or an http:// or https:// URL that must answer 2xx. The voters connect to each "
-            "address. The URL gives the port, the path, the Host header and the name in the certificate.",
+            "tcp (for --port), tcp:PORT, or an http:// or https:// URL that must answer 2xx. The voters "
+            "connect to each address. The URL gives the port, the path, the Host header and the name in the "
+            "certificate.",
         ),
     ],
     addresses: Annotated[list[str] | None, argument("ADDRESS", "IP addresses to check and serve.")] = None,

@@ -169,7 +169,7 @@ COMMAND_HINTS: Final = {
     "services|catalog": _LIST_SERVICES,
     "health service|checks|state": _LIST_SERVICES,
     "service health|instances": _LIST_SERVICES,
-    "services register": "Use `aspen service register NAME --address ADDRESS --port PORT`.",
+    "services register": "Use `aspen service register --file PATH`, or `aspen service register NAME`.",
     "deregister": "Use `aspen service remove NAME ID`.",
     "service|services deregister|unregister": "Use `aspen service remove NAME ID`.",
     "failover|fail-over|healthcheck|health-check|checks|gslb": _FAILOVER,
@@ -303,7 +303,7 @@ OPTION_HINTS: Final = {
     "health": {"cluster": "This checks one node. For all members, use `aspen cluster status`."},
     "service": {
         "name|service": "Pass the name of the service as the first argument.",
-        "meta": "Use --tag.",
+        "meta": "Instances have no metadata, but a tag can be any text, as in --tag version=1.2.",
     },
     "service remove|drain|undrain": {"id": "Pass the ID after the name of the service."},
     "service list": {"tags": "The list already shows the tags. To filter by one, use --tag."},
@@ -366,11 +366,11 @@ OPTION_HINTS: Final = {
     "kv import": {"prefix": "Keys are imported under the names in the file. Edit the file to move them."},
     "kv txn": {"i|interactive": "Pass the transaction as JSON. For the format, see `aspen kv txn -h`."},
     "kv watch": {
-        "type": "Use `aspen kv watch KEY`, or --prefix PREFIX. For a service, use `aspen service watch`.",
-        "service|tag|passingonly|state": "Use `aspen service watch NAME`.",
+        "type": "Use `aspen kv watch KEY`, --prefix PREFIX or --service NAME.",
+        "tag|passingonly|state": "Have the command run `aspen service list NAME --passing --tag TAG`.",
         "recurse": "Use --prefix PREFIX.",
         "shell": "The command is never run by a shell. For that, use `-- sh -c '…'`.",
-        "i|interactive": "Run one `aspen kv watch` for each key or prefix.",
+        "i|interactive": "To watch several prefixes, repeat --prefix.",
         "progress-notify": "Progress events are available from `GET /v1/watch`.",
     },
     "kv lock": {

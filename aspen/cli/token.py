@@ -20,8 +20,8 @@ app = Group("Manage API tokens with limited permissions.\n\nPass one in --token 
 Name = Annotated[str, argument("NAME", "Name of the token. May contain a-z, 0-9, - and _.")]
 _COLUMNS = ("token", "reads", "writes", "until", "only")
 _RESOURCES = (
-    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets, cluster "
-    "or queries (those of the readable zones)"
+    "zone:NAME, zone-only:NAME (without variants), zone:* (all zones), keys:PREFIX, packets, cluster, "
+    "queries (those of the readable zones) or relay (alone, for the URL of a private pkarr relay)"
 )
 Read = Annotated[
     list[str] | None,
@@ -70,7 +70,10 @@ def create(
     if secret_stdin:
         request["secret"] = read_stdin(HTTP_CONTROL_BYTES)
     created = nodes.call(lambda client: client.token_put(name, request))
-    nodes.show(created, f"created {name}: the token is {name}.SECRET" if secret_stdin else created["token"])
+    token = f"{name}.SECRET" if secret_stdin else created["token"]
+    nodes.show(created, f"created {name}: the token is {token}" if secret_stdin else token)
+    if "relay" in (*created["read"], *created["write"]):
+        nodes.note(f"Give clients the relay URL https://NAME/pkarr/{token}, where NAME is the relay's host.")
 
 
 @app.command("set", example="aspen token set deploy --write zone:example.com --write zone:example.net")

@@ -4,20 +4,33 @@ from __future__ import annotations
 
 import select
 import socket
-import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from functools import lru_cache
 from threading import Event, Thread
 
+from aspen.base.deferred import deferring
 from aspen.base.happy_eyeballs import connect
 from aspen.base.progress_deadline import ProgressDeadline
-from aspen.client.calls import NodeUrl, connect_error, tls_error
+from aspen.client.calls import NodeCalls, NodeUrl, connect_error, tls_error
 from aspen.errors import ClientError
 from aspen.limits import CLIENT_RESPONSE_BYTES
 
+with deferring("ssl", "calendar", "random"):
+    import ssl
+    from http.client import HTTPConnection, HTTPResponse, HTTPSConnection
+    from http.client import HTTPException as HTTPException
+    from http.client import IncompleteRead as IncompleteRead
+    from http.client import RemoteDisconnected as RemoteDisconnected
+
 _READ_BYTES = 262_144
+
+
+@lru_cache(maxsize=1)
+def _tls_context(_trust_store: object) -> ssl.SSLContext:
+    """Load the trusted certificates only once, because that takes longer than a request."""
+    return ssl.create_default_context()
 
 
 class Connection:
@@ -25,10 +38,11 @@ class Connection:
 
     response: HTTPResponse
 
-    def __init__(self, base: NodeUrl, method: str) -> None:
+    def __init__(self, node: NodeCalls, base: NodeUrl, method: str) -> None:
+        self._node = node
         self._base = base
         self._method = method
-        self._tls = ssl.create_default_context() if base.scheme == "https" else None
+        self._tls = _tls_context(ssl.get_default_verify_paths()) if base.scheme == "https" else None
         netloc = base.authority
         self._http = HTTPSConnection(netloc, context=self._tls) if self._tls else HTTPConnection(netloc)
         self._resources = ExitStack()
@@ -38,17 +52,17 @@ class Connection:
     def open(self, path: str, connect_timeout_s: float, idle_timeout_s: float | None) -> None:
         """Raises `ClientUnavailable`."""
         try:
-            sock = connect(self._http.host, self._http.port, connect_timeout_s)
+            sock = connect([self._node.ip or self._http.host], self._http.port, connect_timeout_s)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             if self._tls is not None:
                 sock = self._tls.wrap_socket(sock, server_hostname=self._http.host)
         except ssl.SSLError as error:
-            raise tls_error(self._base, error) from None
+            raise tls_error(self._node, error) from None
         except TimeoutError:
             message = f"Connection timeout to host {self._base._replace(path=path)}"
-            raise connect_error(self._base, OSError(message)) from None
+            raise connect_error(self._node, OSError(message)) from None
         except OSError as error:
-            raise connect_error(self._base, error) from None
+            raise connect_error(self._node, error) from None
         sock.settimeout(idle_timeout_s)
         self._http.sock = self._resources.enter_context(sock)
         self.response = self._resources.enter_context(HTTPResponse(sock, method=self._method))

@@ -15,6 +15,7 @@ from aspen.client.coordination import Semaphore as Semaphore
 from aspen.client.coordination import Session as Session
 from aspen.client.follow import KvUpdate as KvUpdate
 from aspen.client.idempotency import idempotent_writes as idempotent_writes
+from aspen.client.instance_checks import HealthCheck as HealthCheck
 from aspen.client.node import NodeClient as NodeClient
 from aspen.client.node import parse_addr as parse_addr
 from aspen.client.services import Services as Services

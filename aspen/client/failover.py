@@ -1,5 +1,9 @@
 """Failover between the nodes of a cluster, shared by the asyncio client and the blocking client.
 
+Each address of a host name is a node of its own. The name is still used for TLS and the `Host` header. A
+look-up replaces the name's nodes only if it finds addresses, because the cluster may be its own name server.
+Until the first one does, the name is a single node, whose requests report why it can't be resolved.
+
 If a node has definitely not executed a request, the request is retried on the next node, with exponential
 backoff, until the deadline. A write with an unknown outcome is retried only if that is safe: it has an
 idempotency key, or executing it twice has no further effect. Otherwise the caller gets the error, and the
@@ -13,22 +17,79 @@ doesn't have that revision responds with the error `future_revision`.
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Mapping, Sequence
-from typing import Final
+from itertools import count
+from typing import Any, Final, Generic, TypeVar
 
 from aspen import limits
-from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, Query
+from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, NodeUrl, Query
 from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import END_IF_STALLED, admin, kv
 from aspen.operations.idempotency import AUTOMATIC
 
+N = TypeVar("N", bound=NodeCalls)
+
 _PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
 _MAX_COUNTED_FAILURES: Final = 3
 """A node's count of consecutive failures is capped at this value."""
+
+
+def has_name(url: NodeUrl) -> bool:
+    """Return True if the URL may stand for several nodes. `localhost` has two addresses, but is one node."""
+    is_address = ":" in url.host or url.host.replace(".", "").isdigit()
+    return not is_address and url.host != "localhost"
+
+
+def addresses_in(results: Sequence[tuple[Any, ...]]) -> list[str]:
+    """Return the IP addresses in a result of `getaddrinfo`, except those that need an interface as well."""
+    addresses = (address for *_, address in results)
+    return list(dict.fromkeys(ip for ip, _port, *ipv6_fields in addresses if not any(ipv6_fields)))
+
+
+def starting_with(first: str, ips: Sequence[str]) -> list[str]:
+    """Order addresses after `first` has accepted a connection. The other family may have no working route."""
+    return sorted(ips, key=lambda ip: (ip != first, (":" in ip) != (":" in first)))
+
+
+class NodeChoice(Generic[N]):
+    """The nodes of a client, and the choice of the one that receives the next request."""
+
+    def __init__(self, listed: Sequence[N]) -> None:
+        """Raises `ConfigError` if `listed` is empty."""
+        if not listed:
+            raise ConfigError("a client needs the address of at least one node")
+        self.listed = listed
+        self.all = list(listed)
+        self.current = listed[0]
+        self._by_listed = {node: [node] for node in listed}
+        self._failures: dict[N, tuple[int, int]] = {}
+        """For each node that has failed since its last response: how often, and when in `_order`."""
+        self._order = count()
+
+    def set_addresses(self, listed: N, ips: Sequence[str]) -> None:
+        """Replace the nodes of a name. Requests and watches that are under way stay where they are."""
+        known = {node.ip: node for node in self._by_listed[listed]}
+        self._by_listed[listed] = [known.get(ip) or listed._at(ip) for ip in ips]
+        self.all = [node for nodes in self._by_listed.values() for node in nodes]
+        self._failures = {node: self._failures[node] for node in self.all if node in self._failures}
+        if self.current not in self.all:
+            self.current = self._by_listed[listed][0]
+
+    def note_response(self, node: N) -> None:
+        self._failures.pop(node, None)
+
+    def note_failure(self, node: N) -> None:
+        """Switch to another node, unless a concurrent request already has."""
+        failures, _when = self._failures.get(node, (0, 0))
+        self._failures[node] = (min(failures + 1, _MAX_COUNTED_FAILURES), next(self._order))
+        if node is self.current:
+            # Prefer the node with the fewest failures. Simply taking the next node could mean switching to a
+            # dead node every time a slow node times out.
+            others = (other for other in self.all if other is not node)
+            self.current = min(others, key=lambda other: self._failures.get(other, (0, 0)), default=node)
 
 
 class ClusterCalls(KvCalls):
@@ -42,16 +103,10 @@ class ClusterCalls(KvCalls):
         idempotent_writes: bool = False,
     ) -> None:
         """`timeout_ms` applies to a call including its retries. Raises `ConfigError` if `nodes` is empty."""
-        if not nodes:
-            raise ConfigError("a client needs the address of at least one node")
-        self._nodes = nodes
+        self._nodes: NodeChoice[Any] = NodeChoice(nodes)
         self._timeout_ms = timeout_ms
         self._monotonic = monotonic
         self._has_automatic_keys = idempotent_writes
-        self._current = 0
-        """The index of the node that receives the next request."""
-        self._failures = [0] * len(nodes)
-        """The number of failures of each node since its last successful response."""
         self.revision = 0
         """The highest revision seen in any response. It is reset to 0 if the cluster turns out not to have
         that revision, for example after a restore from a backup."""
@@ -59,6 +114,9 @@ class ClusterCalls(KvCalls):
     async def pause(self, seconds: float) -> None:
         """Sleep between two attempts."""
         raise NotImplementedError
+
+    async def _wait_for_addresses(self, timeout_ms: int) -> None:
+        """Wait for the first look-up, in a client that resolves names in the background."""
 
     async def call(
         self,
@@ -89,19 +147,21 @@ class ClusterCalls(KvCalls):
         wait_ms = _requested_wait_ms(query)
         if wait_ms:
             headers[END_IF_STALLED.name] = "true"
+        await self._wait_for_addresses(timeout_ms // 2)
         wait_ends_at = time.monotonic() + wait_ms / 1_000
         while True:
             remaining_ms = int((deadline - time.monotonic()) * 1_000)
             # An automatic key must not cost a slow write any time, so its repeats get a timeout of their own.
             gets_all_time = AUTOMATIC in headers and not is_harmless
-            if may_repeat and not gets_all_time and len(self._nodes) > 1:
-                # A node may accept the connection and then hang, so save half of the time for another node.
+            if may_repeat and not gets_all_time:
+                # A node may hang or vanish, so save half of the time. Even with one address, a load balancer
+                # may take the next connection to another node.
                 # The wait of a long poll is no sign of a hang, so it isn't halved.
                 remaining_ms -= max(remaining_ms - wait_ms, 0) // 2
             attempt_ms = max(remaining_ms, 1)
             if isinstance(timeout_ms, ExtensibleMs):
                 attempt_ms = ExtensibleMs(attempt_ms)
-            index = self._current
+            node: NodeCalls = self._nodes.current
             parameters = {**(query or {}), **consistency_override}
             if attempts and _requested_wait_ms(query):
                 parameters["wait_ms"] = str(wait_ms)
@@ -109,11 +169,11 @@ class ClusterCalls(KvCalls):
             if is_monotonic_read and min_revision:
                 parameters["min_revision"] = str(min_revision)
             try:
-                response = await self._nodes[index].request(
+                response = await node.request(
                     method, path, parameters, body=body, headers=headers, timeout_ms=attempt_ms
                 )
             except ClientOutcomeUnknown as error:
-                self._fail_over(index, is_unreachable=error.status == 0)  # Status 0 means no response.
+                self._fail_over(node, is_unreachable=error.status == 0)  # Status 0 means no response.
                 if not may_repeat:
                     raise
                 last_error: ClientError = error
@@ -124,7 +184,7 @@ class ClusterCalls(KvCalls):
             except ClientUnavailable as error:
                 if refuses_automatic_key(error, headers):
                     raise
-                self._fail_over(index, is_unreachable=error.status == 0 and error.code != CLIENT_BUSY)
+                self._fail_over(node, is_unreachable=error.status == 0 and error.code != CLIENT_BUSY)
                 last_error = error
                 if error.code == "future_revision" and "min_revision" in parameters:
                     is_revision_missing = True
@@ -135,15 +195,17 @@ class ClusterCalls(KvCalls):
             except BaseException as error:
                 is_cancelled = not isinstance(error, Exception)
                 if is_cancelled:
-                    self._fail_over(index)  # The caller may have given up because this node was too slow.
+                    self._fail_over(node)  # The caller may have given up because this node was too slow.
                 raise
             else:
                 self.revision = max(self.revision, response.revision)
-                self._failures[index] = 0
+                self._nodes.note_response(node)
                 return response
             attempts += 1
             pause_s = 0.0
-            if attempts % len(self._nodes) == 0:  # back off after each round of attempts
+            if attempts % len(self._nodes.all) == 0:  # back off after each round of attempts
+                import random  # Most commands never wait.
+
                 pause_s = random.uniform(0.5, 1.0) * backoff_ms / 1_000  # noqa: S311  jitter
                 backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
                 # Decide how to continue if a node lacked a revision in this round.
@@ -168,18 +230,10 @@ class ClusterCalls(KvCalls):
             await self.pause(pause_s)
             wait_ms = max(int((wait_ends_at - time.monotonic()) * 1_000), 0)
 
-    def _fail_over(self, index: int, *, is_unreachable: bool = False) -> None:
-        """Record a node's failure and switch to another node, unless a concurrent request already has."""
-        node_count = len(self._nodes)
-        if is_unreachable and node_count > 1:
-            # End this node's watches now. Otherwise they would fail over only after their longer timeout.
-            self._nodes[index].end_streams()
-        self._failures[index] = min(self._failures[index] + 1, _MAX_COUNTED_FAILURES)
-        if self._current == index and node_count > 1:
-            other_indexes = [(index + offset) % node_count for offset in range(1, node_count)]
-            # Prefer the node with the fewest failures. Simply taking the next node could mean switching to a
-            # dead node every time a slow node times out.
-            self._current = min(other_indexes, key=lambda other: self._failures[other])
+    def _fail_over(self, node: NodeCalls, *, is_unreachable: bool = False) -> None:
+        if is_unreachable:
+            node.end_streams()  # Otherwise its watches would fail over only after their longer timeout.
+        self._nodes.note_failure(node)
 
 
 async def responsive_node(client: NodeCalls | ClusterCalls) -> NodeCalls:
@@ -187,7 +241,8 @@ async def responsive_node(client: NodeCalls | ClusterCalls) -> NodeCalls:
     if not isinstance(client, ClusterCalls):
         return client
     await client.call("GET", admin.HEALTHZ.path)
-    return client._nodes[client._current]
+    node: NodeCalls = client._nodes.current
+    return node
 
 
 def _requested_wait_ms(query: Query | None) -> int:

@@ -55,15 +55,19 @@ class WatchReader:
         *,
         start: int | None = None,
         initial: bool,
+        waits_at_start: bool = False,
     ) -> None:
-        """With `initial`, begin with the current values. Otherwise, begin at revision `start`, or now."""
+        """With `initial`, begin with the current values. Otherwise, begin at revision `start`, or now.
+
+        Without `waits_at_start`, an outage before the first response is an error: the address may be wrong.
+        """
         self._client = client
         self._prefix = prefix if key is None else b""
         self._key = key
         self._start = start
         self._initial = initial
         self._needs_scan = initial
-        self._has_connected = False
+        self._waits_for_cluster = waits_at_start
         self._delivered: dict[bytes, int] = {}
         """With `initial`, a hash of the last put of each existing key. A later scan is compared with it."""
 
@@ -96,8 +100,7 @@ class WatchReader:
             except ClientUnavailable as error:
                 self._on_outage(error)
                 if not has_warned:
-                    position = "with the current values" if self._needs_scan else f"at revision {self._start}"
-                    warn(f"{error}; the watch will resume {position}")
+                    warn(f"{error}; the watch will resume {self._position()}")
                 has_warned = True
             except ClientCompacted:
                 if not self._initial:
@@ -110,8 +113,13 @@ class WatchReader:
     def _watch(self) -> AsyncGenerator[Changes, None]:
         return self._client.kv_watch(self._prefix, key=self._key, start=self._start)
 
+    def _position(self) -> str:
+        if self._needs_scan:
+            return "with the current values"
+        return "once a node responds" if self._start is None else f"at revision {self._start}"
+
     def _on_outage(self, error: ClientUnavailable) -> None:
-        if not self._has_connected:  # The address may be wrong.
+        if not self._waits_for_cluster:
             raise error
 
     async def _scan(self) -> AsyncGenerator[Batch, None]:
@@ -142,7 +150,7 @@ class WatchReader:
 
     def _advance_to(self, revision: int) -> None:
         self._start = revision + 1
-        self._has_connected = True
+        self._waits_for_cluster = True
 
     def _remember(self, batch: Batch) -> None:
         for change in batch.changes:

@@ -119,22 +119,30 @@ class _EventLoop(asyncio.SelectorEventLoop):
         """asyncio itself has only weak references to tasks."""
 
     async def getaddrinfo(self, host: Any, port: Any, **options: int) -> Any:
-        """Resolve a name without the default executor, which fails under gevent and in `atexit` handlers."""
-        resolve = partial(_unpatched("socket", "getaddrinfo"), host, port, **options)
-        result = self.create_future()
+        return await getaddrinfo(host, port, **options)
 
-        def report(setter: Callable[[Any], object], outcome: object) -> None:
-            with suppress(RuntimeError):  # The loop has been closed.
-                self.call_soon_threadsafe(lambda: result.cancelled() or setter(outcome))
 
-        def look_up() -> None:
-            try:
-                report(result.set_result, resolve())
-            except Exception as error:
-                report(result.set_exception, error)
+async def getaddrinfo(host: Any, port: Any, **options: int) -> Any:
+    """Resolve a name without the default executor.
 
-        _start_thread(look_up)
-        return await result
+    That fails under gevent and in `atexit` handlers, and a look-up that hangs in it delays the exit.
+    """
+    loop = asyncio.get_running_loop()
+    resolve = partial(_unpatched("socket", "getaddrinfo"), host, port, **options)
+    result = loop.create_future()
+
+    def report(setter: Callable[[Any], object], outcome: object) -> None:
+        with suppress(RuntimeError):  # The loop has been closed.
+            loop.call_soon_threadsafe(lambda: result.cancelled() or setter(outcome))
+
+    def look_up() -> None:
+        try:
+            report(result.set_result, resolve())
+        except Exception as error:
+            report(result.set_exception, error)
+
+    _start_thread(look_up)
+    return await result
 
 
 class Job(Generic[T]):

@@ -17,13 +17,14 @@ A command that does two things at once, such as an import that watches its own p
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
-from http.client import HTTPException, IncompleteRead, RemoteDisconnected
 from typing import TypeVar
 
+from aspen.base.happy_eyeballs import connect
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client.calls import (
     NodeCalls,
@@ -35,10 +36,10 @@ from aspen.client.calls import (
     request_target,
     response_error,
 )
-from aspen.client.connection import Connection
-from aspen.client.failover import ClusterCalls
+from aspen.client.connection import Connection, HTTPException, IncompleteRead, RemoteDisconnected
+from aspen.client.failover import ClusterCalls, addresses_in, starting_with
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS
+from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_PROBE_MS
 
 T = TypeVar("T")
 
@@ -94,7 +95,7 @@ class BlockingNodeClient(NodeCalls):
         deadline = ProgressDeadline(timeout_ms / 1_000, time.monotonic())
         may_extend = isinstance(timeout_ms, ExtensibleMs)
         connect_timeout_s = min(CLIENT_CONNECT_MS, timeout_ms or self._timeout_ms) / 1_000
-        with closing(Connection(self.base, method)) as connection:
+        with closing(Connection(self, self.base, method)) as connection:
             await self._run(connection, partial(connection.open, path, connect_timeout_s, idle_timeout_s))
             try:
                 with connection.enforcing(deadline, may_extend=may_extend) if timeout_ms else nullcontext():
@@ -105,9 +106,9 @@ class BlockingNodeClient(NodeCalls):
                     await self._run(connection, connection.read_head)
                     yield connection
             except (RemoteDisconnected, IncompleteRead):
-                raise no_response_error(self.base, method, ConnectionError("Server disconnected")) from None
+                raise no_response_error(self, method, ConnectionError("Server disconnected")) from None
             except (OSError, HTTPException) as error:
-                raise no_response_error(self.base, method, error) from None
+                raise no_response_error(self, method, error) from None
 
     def _encode_headers(self, headers: Mapping[str, str], *, has_body: bool) -> dict[str, bytes]:
         all_headers = {"Accept": "*/*", **self._headers}
@@ -154,6 +155,23 @@ class BlockingClusterClient(ClusterCalls):
 
     async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop to block
+
+
+def look_up(url: NodeUrl) -> list[str]:
+    """Return the addresses of a host name, or none if the look-up fails."""
+    try:
+        return addresses_in(socket.getaddrinfo(url.host, url.tcp_port, type=socket.SOCK_STREAM))
+    except OSError:
+        return []
+
+
+def reachable_first(ips: list[str], port: int) -> list[str]:
+    """Start with the address that accepts a connection first, so that a dead one costs no timeout."""
+    try:
+        with connect(ips, port, CLIENT_PROBE_MS / 1_000) as sock:
+            return starting_with(sock.getpeername()[0], ips)
+    except OSError:
+        return ips
 
 
 def finish(call: Awaitable[T]) -> T:

@@ -31,13 +31,16 @@ class Http2ResponseReader(ResponseReader):
     def send(self, transport: asyncio.Transport, request: Request) -> None:
         self._transport = transport
         control = {
-            ":method": "GET",
+            ":method": request.method,
             ":scheme": "https",
             ":authority": request.authority,
             ":path": request.target,
         }
         self._connection.initiate_connection()
-        self._connection.send_headers(_STREAM_ID, list((control | request.headers).items()), end_stream=True)
+        headers = list((control | request.headers).items())
+        self._connection.send_headers(_STREAM_ID, headers, end_stream=not request.body)
+        if request.body:
+            self._connection.send_data(_STREAM_ID, request.body, end_stream=True)
         for stream_id in (None, _STREAM_ID):
             self._connection.increment_flow_control_window(limits.CHECK_BODY_BYTES, stream_id)
         transport.write(self._connection.data_to_send())

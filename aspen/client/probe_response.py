@@ -33,6 +33,8 @@ class Request(NamedTuple):
     authority: str
     target: str
     headers: dict[str, str]
+    method: str = "GET"
+    body: bytes = b""
 
 
 class ProbeFailed(Exception):
@@ -92,8 +94,9 @@ class ResponseReader(asyncio.Protocol):
 
     def send(self, transport: asyncio.Transport, request: Request) -> None:
         headers = {"Host": request.authority, **request.headers, "Connection": "close"}
-        lines = [f"GET {request.target} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
-        transport.write("\r\n".join([*lines, "", ""]).encode())
+        lines = [f"{request.method} {request.target} HTTP/1.1"]
+        lines += [f"{name}: {value}" for name, value in headers.items()]
+        transport.write("\r\n".join([*lines, "", ""]).encode() + request.body)
 
     def data_received(self, data: bytes) -> None:
         accepted = data[: self._room_bytes]

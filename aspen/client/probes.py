@@ -1,7 +1,4 @@
-"""TCP and HTTP health probes. Instances that register themselves use them, and so do the voters.
-
-A probe has no timeout of its own, so the caller must set one.
-"""
+"""TCP and HTTP health probes. Instances that register themselves use them, and so do the voters."""
 
 from __future__ import annotations
 
@@ -20,12 +17,24 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 from aspen import __version__, limits
 from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.probe_response import ProbeFailed, Request, ResponseReader
+from aspen.operations.check_grammar import DEFAULT_PORTS, ParsedCheck
 
-_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _FIRST_ERROR_STATUS: Final = 400
 _HTTP1: Final = "http/1.1"
 _HTTP2: Final = "h2"
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
+_REDIRECTS_WITH_METHOD: Final = frozenset({307, 308})
+
+
+class HttpOptions(NamedTuple):
+    follow_redirects: bool = False
+    method: str = "GET"
+    headers: tuple[tuple[str, str], ...] = ()
+    """Further headers, with names as in `User-Agent`. They are sent only to the server of the first URL."""
+    body: bytes = b""
+
+
+_PLAIN_GET: Final = HttpOptions()
 
 
 class _Origin(NamedTuple):
@@ -36,7 +45,49 @@ class _Origin(NamedTuple):
     @property
     def authority(self) -> str:
         host = f"[{self.host.partition('%')[0]}]" if ":" in self.host else self.host
-        return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
+        return host if self.port == DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
+
+
+class Probes:
+    """Runs network checks. They share its TLS contexts, which are large and slow to load."""
+
+    def __init__(self) -> None:
+        self._http = {insecure: HttpProber(insecure=insecure) for insecure in (False, True)}
+
+    async def run(
+        self,
+        check: ParsedCheck,
+        timeout_s: float,
+        *,
+        address: str,
+        insecure: bool,
+        contains: str = "",
+        options: HttpOptions = _PLAIN_GET,
+    ) -> str | None:
+        """Return None if a check passes, or else the reason. Raises `OSError`.
+
+        If `address` is given, the check's own host is never resolved or connected to.
+        """
+        http = self._http[insecure]
+        if check.kind == "https":
+            await http.load_tls_context()  # This must not use up the server's time.
+        try:
+            async with asyncio.timeout(timeout_s):
+                if check.kind != "tcp":
+                    return await http.probe(check.text, address=address, contains=contains, options=options)
+                transport = await _connect(asyncio.Protocol(), address or check.host, check.port)
+        except TimeoutError:
+            return describe_timeout(timeout_s)
+        transport.close()
+        return None
+
+
+def describe_timeout(timeout_s: float) -> str:
+    return f"no answer within {timeout_s:g} s"
+
+
+def describe_status(status: int) -> str:
+    return f"status {status}"
 
 
 def describe_error(error: OSError) -> str:
@@ -53,12 +104,6 @@ def describe_error(error: OSError) -> str:
     return str(error) or "the server closed the connection"
 
 
-async def probe_tcp(host: str, port: int) -> None:
-    """Open a connection and close it again. Raises `OSError`."""
-    transport = await _connect(asyncio.Protocol(), host, port)
-    transport.close()
-
-
 async def _connect(protocol: asyncio.Protocol, host: str, port: int, **options: Any) -> asyncio.Transport:
     loop = asyncio.get_running_loop()
     is_address = ":" in host or host.replace(".", "").isdigit()
@@ -69,11 +114,10 @@ async def _connect(protocol: asyncio.Protocol, host: str, port: int, **options: 
 
 
 class HttpProber:
-    """Sends GET requests, each on a new connection. With `insecure`, it accepts any certificate."""
+    """Sends requests, each on a new connection. With `insecure`, it accepts any certificate."""
 
-    def __init__(self, *, insecure: bool = False, follow_redirects: bool = False) -> None:
+    def __init__(self, *, insecure: bool = False) -> None:
         self._insecure = insecure
-        self._follow_redirects = follow_redirects
         self._tls: dict[str, asyncio.Future[ssl.SSLContext]] = {}
 
     async def load_tls_context(self, protocol: str = _HTTP1) -> ssl.SSLContext:
@@ -97,37 +141,43 @@ class HttpProber:
             context.load_default_certs()
         return context
 
-    async def probe(self, url: str, *, address: str = "", contains: str = "") -> str | None:
+    async def probe(
+        self, url: str, *, address: str = "", contains: str = "", options: HttpOptions = _PLAIN_GET
+    ) -> str | None:
         """Return None if `url` is answered with 2xx, or else the reason. Raises `OSError`.
 
-        If `address` is given, the URL's host is never resolved or connected to. The start of the body must
-        contain the text `contains`. Without that, only the status line is read.
+        The start of the body must contain the text `contains`. Without that, only the status line is read.
         """
         try:
-            await self._fetch(url, address, contains.encode())
+            await self._fetch(url, address, contains.encode(), options)
         except ProbeFailed as failure:
             return str(failure)
         return None
 
-    async def _fetch(self, url: str, address: str, text: bytes) -> None:
+    async def _fetch(self, url: str, address: str, text: bytes, options: HttpOptions) -> None:
         # A redirect must not reveal one server's password or cookies to another.
         credentials: dict[_Origin, bytes] = {}
         cookies: defaultdict[str, dict[bytes, bytes]] = defaultdict(dict)
+        own_headers = {_parse_origin(url): dict(options.headers)}
+        method, body = options.method, options.body
         for _ in range(limits.CHECK_REDIRECTS + 1):
             origin = _parse_origin(url)
             credentials[origin] = _parse_credentials(url) or credentials.get(origin, b"")
             request = _build_request(url, origin, credentials[origin], cookies[origin.host].values())
+            request = _customize(request, method, own_headers.get(origin, {}), body)
             async with self._request(request, origin, address) as (response, status):
                 if status // 100 == 2:
                     if text:
                         await response.require_text(status, text)
                     return
-                if not self._follow_redirects or status not in _REDIRECTS:
-                    raise ProbeFailed(f"status {status}")
+                if not options.follow_redirects or status not in _REDIRECTS:
+                    raise ProbeFailed(describe_status(status))
                 headers = await response.read_headers()
             if not headers[b"location"]:
                 raise ProbeFailed(f"status {status} without a Location header")
             url = _resolve_redirect(url, headers[b"location"][0])
+            if status not in _REDIRECTS_WITH_METHOD and method != "HEAD":
+                method, body = "GET", b""
             for header in headers[b"set-cookie"]:
                 cookie = header.partition(b";")[0]
                 cookies[origin.host][cookie.partition(b"=")[0]] = cookie
@@ -150,7 +200,7 @@ class HttpProber:
                 may_need_http2 = may_need_http2 and _agreed_protocol(transport) != _HTTP1
                 status = await _exchange(transport, response, request)
                 if status >= _FIRST_ERROR_STATUS:
-                    raise ProbeFailed(f"status {status}")
+                    raise ProbeFailed(describe_status(status))
             except (ConnectionRefusedError, ssl.SSLCertVerificationError):
                 raise
             except (ProbeFailed, ssl.SSLError, ConnectionError):
@@ -206,9 +256,9 @@ def _parse_origin(url_untrusted: str) -> _Origin:
         port = url.port
     except ValueError:
         raise ProbeFailed("the URL has an invalid host or port") from None
-    if not host or url.scheme not in _DEFAULT_PORTS:
+    if not host or url.scheme not in DEFAULT_PORTS:
         raise ProbeFailed("the URL must start with http:// or https:// and a host")
-    return _Origin(url.scheme, host, _DEFAULT_PORTS[url.scheme] if port is None else port)
+    return _Origin(url.scheme, host, DEFAULT_PORTS[url.scheme] if port is None else port)
 
 
 def _parse_credentials(url: str) -> bytes:
@@ -239,3 +289,10 @@ def _build_request(url: str, origin: _Origin, credentials: bytes, cookies: Itera
     if cookie := "; ".join(map(_escape, cookies)):
         headers["Cookie"] = cookie
     return Request(origin.authority, _escape(target.encode(errors="surrogateescape")), headers)
+
+
+def _customize(request: Request, method: str, own_headers: dict[str, str], body: bytes) -> Request:
+    headers = request.headers | own_headers
+    if body or method in ("POST", "PUT", "PATCH"):
+        headers["Content-Length"] = str(len(body))
+    return Request(headers.pop("Host", request.authority), request.target, headers, method, body)

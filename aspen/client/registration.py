@@ -12,11 +12,13 @@ import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
+from functools import partial, wraps
 from threading import Thread
 from typing import Any, Self
 
 from aspen.client.blocking import Wrapper
+from aspen.client.instance_checks import Checks, HealthCheck, list_checks
 from aspen.client.loop_thread import Closed, Flag
 
 log = logging.getLogger("aspen.client.services")
@@ -33,7 +35,7 @@ class Registration:
         self,
         owner: Wrapper,
         keep: Callable[..., Coroutine[Any, Any, None]],
-        check: Callable[[], Any] | None,
+        check: Checks,
         on_change: Callable[[Any], object],
         on_wait: Callable[[str], object],
     ) -> None:
@@ -42,9 +44,8 @@ class Registration:
         self._has_steps = Flag()
         self._has_begun = Flag()
         self._has_reported = False
-        self._check_result: asyncio.Future[Any] | None = None
         call = keep(
-            check=None if check is None else partial(self._check, check),
+            check=[self._in_thread(each) for each in list_checks(check)],
             on_change=partial(self._report, on_change),
             on_wait=partial(self._report, on_wait),
         )
@@ -95,16 +96,27 @@ class Registration:
         self._steps.append(partial(callback, argument))
         self._wake_all()
 
-    async def _check(self, check: Callable[[], Any]) -> Any:
-        # A check that has timed out is still running. Don't queue further ones behind it.
-        if self._check_result is None or self._check_result.done():
-            self._check_result = asyncio.get_running_loop().create_future()
-            self._steps.append(partial(self._run_check, check, self._check_result))
-            self._has_steps.set()
-        result, error = await asyncio.shield(self._check_result)
-        if error is not None:
-            raise error
-        return await result if inspect.isawaitable(result) else result
+    def _in_thread(self, check: HealthCheck) -> HealthCheck:
+        """Return a check whose function, if it has one, runs in the second thread."""
+        function = check.check
+        if not callable(function):
+            return check
+        outcome: asyncio.Future[Any] | None = None
+
+        @wraps(function)
+        async def run() -> Any:
+            nonlocal outcome
+            # A run that has timed out is still going on. Don't queue further ones behind it.
+            if outcome is None or outcome.done():
+                outcome = asyncio.get_running_loop().create_future()
+                self._steps.append(partial(self._run_check, function, outcome))
+                self._has_steps.set()
+            result, error = await asyncio.shield(outcome)
+            if error is not None:
+                raise error
+            return await result if inspect.isawaitable(result) else result
+
+        return replace(check, check=run)
 
     # --- in the second thread -----------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from aspen.client.blocking import Stream as Stream
 from aspen.client.calls import HttpResponse, Pairs, Query
 from aspen.client.cluster import Client
 from aspen.client.follow import KvUpdate
+from aspen.client.instance_checks import Checks
 from aspen.client.registration import Registration as Registration
 from aspen.client.zones import ExplainedAnswer, ViewAnswer
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
@@ -570,7 +571,7 @@ class Services:
         service: str,
         instance_id: str,
         instance: ServiceInstance,
-        check: Callable[[], str | bool | None] | None = None,
+        check: Checks = None,
         *,
         ttl_ms: float = 15000,
         failures: int = 1,
@@ -582,10 +583,10 @@ class Services:
         """Register an instance, and keep it registered in the background until the result is closed.
 
         This returns once the instance is registered or is waiting for another owner, and raises the error of
-        the first attempt. The arguments are those of the asyncio method, but `check` is an ordinary function.
+        the first attempt. The arguments are those of the asyncio method, but with ordinary functions.
 
-        `check`, `on_change` and `on_wait` run one at a time in a thread of their own. They may block, and may
-        use the client. `hands_over` may do neither.
+        Those functions, `on_change` and `on_wait` run one at a time in a thread of their own. They may block,
+        and may use the client. `hands_over` may do neither.
         """
     def list_all(self, consistency: str = "consistent") -> ServiceList:
         """Return all registered services."""

@@ -16,13 +16,14 @@ import structlog
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.networks import Networks
 from aspen.cluster.initial_sync import InitialSync
-from aspen.config import ClusterBootstrapConfig, settings
+from aspen.config import ClusterBootstrapConfig
 from aspen.config.cluster import shareable_errors
 from aspen.config.received import read_received, write_received
 from aspen.config.shared import (
     Values,
     adopt,
     local_sources,
+    shareable_defaults,
     shareable_settings,
     shareable_values,
     with_values,
@@ -71,9 +72,7 @@ class LiveConfig:
         self._initial_sync = initial_sync
         self._local_sources = local_sources(local)
         self._defaults = {
-            name: default
-            for name, _value, default in settings(local)
-            if name in shareable_settings() and name not in self._local_sources
+            name: default for name, default in shareable_defaults().items() if name not in self._local_sources
         }
         """The defaults of the settings that this node leaves to the cluster."""
         self._listen: Sequence[Address] = local.dns_addresses

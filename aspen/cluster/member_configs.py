@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import ClassVar, Final
 
 import structlog
@@ -61,9 +61,17 @@ def describe_differences(
     voters: Mapping[str, MemberConfig], learners: Mapping[str, MemberConfig]
 ) -> Iterator[str]:
     """Yield a clause for each setting that should be equal but isn't. The keys name the members."""
+    members = {**voters, **learners}
+    return describe_unequal(
+        {label: _values_to_compare(member, may_lead=label in voters) for label, member in members.items()}
+    )
+
+
+def describe_unequal(values_by_label: Mapping[str, Iterable[tuple[str, object]]]) -> Iterator[str]:
+    """Yield a clause for each name whose value differs among the members that have one."""
     holders: dict[str, dict[str, list[str]]] = {}
-    for label, member in sorted({**voters, **learners}.items()):
-        for name, value in _values_to_compare(member, may_lead=label in voters):
+    for label in sorted(values_by_label):
+        for name, value in values_by_label[label]:
             text = "unset" if value is None else json.dumps(value, ensure_ascii=False)
             holders.setdefault(name, {}).setdefault(text, []).append(label)
     for name, by_value in holders.items():

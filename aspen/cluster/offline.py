@@ -115,6 +115,29 @@ def level_problem(level: int) -> str | None:
     )
 
 
+def read_settings(
+    file: IO[bytes], decoder: Decoder, progress: Progress, prefixes: tuple[str, ...]
+) -> dict[str, bytes]:
+    """Read a whole backup, and return its settings with these prefixes. Raises as `restore` would."""
+    chunks = (item.chunk for item in _read_restorable(file, decoder, progress))
+    rows = (row for chunk in chunks if STATE_TABLES[chunk.table] == "settings" for row in chunk.pairs)
+    wanted = tuple(prefix.encode() for prefix in prefixes)
+    return {name.decode(): value for name, value in rows if name.startswith(wanted)}
+
+
+def existing_data(data_dir: Path) -> set[str]:
+    """Return the names of the files that prevent a restore into a directory."""
+    return _list_data_dir(data_dir) - _ALLOWED_EXISTING_FILES
+
+
+def discard_unfinished_restore(data_dir: Path) -> None:
+    """Delete what `restore` has left if it was killed. The caller must know that the files are from that."""
+    with _lock_data_dir(data_dir, must_have_store=False):
+        shutil.rmtree(data_dir / _RESTORED_FOLDER, ignore_errors=True)
+        for name in existing_data(data_dir):
+            (data_dir / name).unlink()
+
+
 def restore(
     file: IO[bytes],
     data_dir: Path,
@@ -131,7 +154,7 @@ def restore(
     Raises `ConfigError` if the directory is in use or contains anything but a node key, `BackupError` if the
     backup is damaged, and `StorageError` on disk errors. A failed restore leaves nothing behind.
     """
-    if unexpected := _list_data_dir(data_dir) - _ALLOWED_EXISTING_FILES:
+    if unexpected := existing_data(data_dir):
         examples = ", ".join(sorted(unexpected)[:3])
         raise ConfigError(
             f"{data_dir} is not empty (it contains {examples}): restore into an empty directory"
@@ -142,7 +165,7 @@ def restore(
         cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
         with new_environment(data_dir / _RESTORED_FOLDER) as environment:
             tables = open_tables(environment, create=True)
-            _write_chunks(environment, tables, _read_backup(file, decoder, progress), decoder)
+            _write_chunks(environment, tables, _read_restorable(file, decoder, progress))
             header = decoder.header
             if header is None:
                 raise BackupError("the backup has no header")
@@ -237,24 +260,28 @@ def _lock_data_dir(data_dir: Path, *, must_have_store: bool = True) -> Iterator[
         os.setegid(group)
 
 
-def _write_chunks(
-    environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk], decoder: Decoder
-) -> None:
+def _write_chunks(environment: Any, tables: dict[str, Any], chunks: Iterator[ReadChunk]) -> None:
     position = Position()
     # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
     for first in chunks:
         with write_to(environment) as txn:
             for item in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
-                if decoder.header is not None and decoder.header.schema != STATE_SCHEMA:
-                    raise BackupError(
-                        f"its store has schema {decoder.header.schema}; this version has {STATE_SCHEMA}"
-                    )
-                if (problem := level_problem(_level_in(item.chunk))) is not None:
-                    raise BackupError(problem)
                 try:
                     position = write_chunk(txn, tables, item.chunk, position)
                 except StorageError as error:
                     raise BackupError(str(error), item.offset) from None
+
+
+def _read_restorable(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:
+    """Like `_read_backup`, but also refuse a backup that needs another version."""
+    for item in _read_backup(file, decoder, progress):
+        if decoder.header is not None and decoder.header.schema != STATE_SCHEMA:
+            raise BackupError(
+                f"its store has schema {decoder.header.schema}; this version has {STATE_SCHEMA}"
+            )
+        if (problem := level_problem(_level_in(item.chunk))) is not None:
+            raise BackupError(problem)
+        yield item
 
 
 def _read_backup(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:

@@ -27,6 +27,7 @@ from aspen.limits import (
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 DEFAULT_HTTPS_PORT: Final = 8443
+STANDARD_HTTPS_PORT: Final = 443
 DEFAULT_DOT_PORT: Final = 8853
 DEFAULT_ORIGIN: Final = "aspen.test"
 _FORMER_ORIGIN: Final = "aspen.local"
@@ -76,20 +77,21 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
     file when it changes. With `lets_encrypt`, it is used until the CA has issued a certificate."""
     key_file: str | None = None
     """PEM file containing the private key."""
-    letsencrypt_contact: str | None = None
+    letsencrypt_contact: Shared[str | None] = None
     """Contact email address for the ACME account."""
     letsencrypt_prod: bool = False
-    """Use the production CA of Let's Encrypt. If false, certificates come from its staging CA, which browsers
-    don't trust."""
-    acme_directory: str | None = None
+    """Use the production CA of Let's Encrypt for `domains`. If false, certificates come from its staging CA,
+    which browsers don't trust. `acme_domains` always uses the production CA."""
+    acme_directory: Shared[str | None] = None
     """Directory URL of an ACME CA to use instead of Let's Encrypt (RFC 8555 §7.1.1)."""
-    acme_ca_file: str | None = None
-    """PEM file with the CA certificates used to verify the ACME server, if it isn't publicly trusted."""
+    acme_ca_file: Shared[str | None] = None
+    """PEM file with the CA certificates used to verify the ACME server, if it isn't publicly trusted. Every
+    voter needs this file."""
     acme_challenge: Literal["http-01", "tls-alpn-01", "dns-01"] = "http-01"
-    """How the CA validates the domains. It connects to port 80 for `http-01` and to port 443 for
+    """How the CA validates `domains`. It connects to port 80 for `http-01` and to port 443 for
     `tls-alpn-01` (RFC 8737). For `dns-01`, it looks up a record that the cluster adds to its own zones.
     Wildcard certificates require `dns-01`."""
-    acme_profile: str | None = None
+    acme_profile: Shared[str | None] = None
     """Certificate profile to request, such as `shortlived`. By default the CA chooses."""
     acme_eab_kid: str | None = None
     """Key ID for external account binding, if the CA requires it (RFC 8555 §7.3.4)."""
@@ -121,9 +123,14 @@ class HttpsConfig(msgspec.Struct, kw_only=True):
 
     @property
     def directory_url(self) -> str:
-        if self.acme_directory is not None:
-            return self.acme_directory
-        return _LETS_ENCRYPT if self.letsencrypt_prod else _LETS_ENCRYPT_STAGING
+        """The CA for `domains`."""
+        is_staging = self.acme_directory is None and not self.letsencrypt_prod
+        return _LETS_ENCRYPT_STAGING if is_staging else self.production_url
+
+    @property
+    def production_url(self) -> str:
+        """The CA for `acme_domains`."""
+        return self.acme_directory or _LETS_ENCRYPT
 
     @property
     def acme_binding(self) -> tuple[str, str] | None:
@@ -148,6 +155,9 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     """Alias of the top-level `http_addr`."""
     https_config: HttpsConfig | None = None
     """Settings for HTTPS, DNS over TLS and DNS over QUIC. All three are off if this section is absent."""
+    acme_domains: Shared[list[str]] = []
+    """Names under which every member also serves HTTPS on port 443, with one certificate that the cluster
+    obtains from Let's Encrypt, or from `acme_directory`. Members need `[dns_server.https_config]`."""
     origin: str | None = None
     """A single pkarr origin, which is added to `origins`."""
     origins: Shared[list[str]] = []
@@ -236,6 +246,11 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     stale_answers: Literal["mark", "refuse"] = "mark"
     """How to handle stale answers: `mark` adds extended DNS error 3 (RFC 8914), and `refuse` responds with
     SERVFAIL and extended DNS error 22."""
+
+    @property
+    def acme_names(self) -> tuple[str, ...]:
+        """The names in `acme_domains`, in lower case and without the trailing dot."""
+        return tuple(dict.fromkeys(name.lower().removesuffix(".") for name in self.acme_domains))
 
     @property
     def all_origins(self) -> tuple[str, ...]:
@@ -381,7 +396,9 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     max_mib: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_MIB
     """Maximum disk space for packets, with the same eviction policy as `max_packets`. 0 means no limit."""
     open_publishing: Shared[bool] = True
-    """Whether anybody may publish packets. If false, only allowed keys can. Lookups are not affected."""
+    """Whether anybody may publish packets. If false, only allowed keys and relay tokens can."""
+    open_reading: Shared[bool] = True
+    """Whether anybody may fetch packets over HTTP. If false, that needs a relay token. DNS isn't affected."""
     denied_keys: Shared[list[str]] = []
     """Public keys (z-base-32) whose packets are rejected."""
     allowed_keys: Shared[list[str]] = []

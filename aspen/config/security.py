@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from aspen.base.token_secrets import hide_url_tokens
 from aspen.config.client_addresses import describe_networks
 from aspen.config.cluster import ClusterBootstrapConfig
 from aspen.config.forwarding import describe_forwarding
@@ -113,7 +114,7 @@ def _describe_admin_access(config: ClusterBootstrapConfig, listeners: Listeners)
 def _describe_publishing(config: ClusterBootstrapConfig, listeners: Listeners) -> str:
     clients = describe_reach(listeners.public_routes)
     pkarr = config.pkarr
-    keys = "any key" if pkarr.open_publishing else "allowed keys only"
+    keys = "any key" if pkarr.open_publishing else "allowed keys and relay tokens only"
     if pkarr.allowed_keys:
         keys = f"{len(pkarr.allowed_keys)} keys"
     limit = f"{pkarr.puts_per_address:g}/s per address" if pkarr.puts_per_address else "no rate limit"
@@ -150,7 +151,7 @@ def _describe_announcements(config: ClusterBootstrapConfig) -> str:
         channels.append("the local network (multicast DNS)")
     if iroh.enable_pkarr:
         if iroh.enable_pkarr_relay:
-            channels.append(", ".join(iroh.pkarr_relays) or "the public pkarr relay")
+            channels.append(", ".join(map(hide_url_tokens, iroh.pkarr_relays)) or "the public pkarr relay")
         if iroh.enable_pkarr_dht:
             channels.append("the BitTorrent DHT")
     return f"this node's address to {', '.join(channels)}" if channels else "nowhere"

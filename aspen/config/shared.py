@@ -17,6 +17,7 @@ import msgspec
 
 from aspen.config.cluster import ClusterBootstrapConfig, setting_types, shareable_errors
 from aspen.config.received import read_received
+from aspen.config.sections import HttpsConfig
 from aspen.config.sources import LoadedConfig, convert_value, suggestion
 from aspen.config.values import Sharing, declared_settings, settings, shortened
 from aspen.errors import ConfigError
@@ -26,12 +27,25 @@ Values = Mapping[str, Any]
 
 _ORIGINS: Final = "dns_server.origins"
 _ORIGIN: Final = "dns_server.origin"
+_HTTPS: Final = "dns_server.https_config"
+_OWN_CERTIFICATE_SETTINGS: Final = ("cert_mode", "domains", "letsencrypt_prod", "acme_challenge")
 
 
 @cache
 def shareable_settings() -> dict[str, Sharing]:
     declared = declared_settings(ClusterBootstrapConfig)
     return {name: setting.sharing for name, setting in declared.items() if setting.sharing is not None}
+
+
+def default_config() -> ClusterBootstrapConfig:
+    """Return the default settings, including those of the optional section."""
+    config = ClusterBootstrapConfig()
+    config.dns_server.https_config = HttpsConfig()
+    return config
+
+
+def shareable_defaults() -> dict[str, Any]:
+    return {name: default for name, _, default in settings(default_config()) if name in shareable_settings()}
 
 
 def shareable_name(name_untrusted: str) -> str:
@@ -41,6 +55,11 @@ def shareable_name(name_untrusted: str) -> str:
     names |= dict.fromkeys(("origin", _ORIGIN), _ORIGINS)
     if name_untrusted in names:
         return names[name_untrusted]
+    if name_untrusted.removeprefix(f"{_HTTPS}.") in _OWN_CERTIFICATE_SETTINGS:
+        raise ConfigError(
+            f"{name_untrusted} can't be shared: to give all members a certificate from Let's Encrypt, on "
+            "port 443, run `aspen config set acme_domains NAME`"
+        )
     if any(name_untrusted in (name, name.rpartition(".")[2]) for name in setting_types()):
         raise ConfigError(f"{name_untrusted} can't be shared: set it in each node's own configuration")
     raise ConfigError(f"no such setting: {shortened(name_untrusted)}{suggestion(name_untrusted, names)}")
@@ -48,7 +67,7 @@ def shareable_name(name_untrusted: str) -> str:
 
 def shareable_values(config: ClusterBootstrapConfig) -> dict[str, Any]:
     values = {name: value for name, value, _default in settings(config) if name in shareable_settings()}
-    return values | {_ORIGINS: list(config.dns_server.all_origins)}
+    return shareable_defaults() | values | {_ORIGINS: list(config.dns_server.all_origins)}
 
 
 def local_sources(config: ClusterBootstrapConfig) -> dict[str, str]:
@@ -69,8 +88,12 @@ def with_values(config: ClusterBootstrapConfig, values: Values) -> ClusterBootst
     for name, value in values.items():
         if name not in shareable_settings():
             raise ConfigError(f"this version of Aspen can't share {shortened(name)}")
-        section, _, field = name.partition(".")
+        section, _, field = name.rpartition(".")
         changes.setdefault(section, {})[field] = convert_value(name, value)
+    https_fields = changes.pop(_HTTPS, {})
+    https = config.dns_server.https_config
+    if https_fields and https is not None:  # Adding the section would open ports.
+        changes.setdefault("dns_server", {})["https_config"] = msgspec.structs.replace(https, **https_fields)
     sections = {
         section: msgspec.structs.replace(getattr(config, section), **fields)
         for section, fields in changes.items()

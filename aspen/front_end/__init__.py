@@ -3,7 +3,7 @@
     client ◄──► worker: accept, TLS, verify ◄── channel ──► node: policy, routes, Raft
 
 The workers share the node's listening sockets for HTTP, HTTPS and DoT. They have no state and make no policy
-decisions. A worker serves a connection for as long as it carries only valid fast-path PUTs, which it sends
+decisions. A worker serves a connection for as long as it carries only PUTs of valid packets, which it sends
 to the node in batches. At the first request of any other kind, it *passes the connection on* to the node.
 
 The node receives the client's own socket with every such connection, and serves it with the same code as a

@@ -1,4 +1,4 @@
-"""A worker's HTTP/1.1 connections, which carry nothing but valid fast-path PUTs.
+"""A worker's HTTP/1.1 connections, which carry nothing but PUTs of valid packets.
 
 A worker writes no response of its own. It relays the node's response to a PUT, and passes the connection on
 for anything else, including an invalid packet and a request that is slow to arrive. Errors therefore look the
@@ -21,7 +21,7 @@ from aspen.front_end.channel import Channel
 from aspen.front_end.handover import hand_over
 from aspen.front_end.messages import ClientClosed, Put, Setup
 from aspen.front_end.splice import Splices
-from aspen.http.server.put_fast_path import FastPut, lacks_only_body, read_put
+from aspen.http.server.heads import END_OF_HEAD, read_head
 from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.core.records import verify_packet
 from aspen.tcp.clients import Clients
@@ -63,35 +63,28 @@ class PutService:
         self._proxied_heads: dict[bytes, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def submit(self, connection: PutConnection, put: FastPut, public_key: bytes, received_s: float) -> int:
+    def submit(
+        self, connection: PutConnection, head: bytes, public_key: bytes, payload: bytes, received_s: float
+    ) -> int:
         """Send a verified PUT to the node, and return its ID."""
         self._last_put_id += 1
         put_id = self._last_put_id
         self.unanswered[put_id] = connection
         if connection.is_proxy and connection.is_reused:
             is_busy = len(self.unanswered) >= limits.FRONT_END_BUSY_PROXY_PUTS
-            is_held = is_busy and put.head not in self._proxied_heads
+            _, _, header_lines = head.partition(b"\r\n")
+            is_held = is_busy and header_lines not in self._proxied_heads
             expects_more = is_held  # The worker can't see the proxy's handshakes.
-            keep_latest(self._proxied_heads, put.head, None, limits.FRONT_END_PROXIED_CLIENTS)
+            keep_latest(self._proxied_heads, header_lines, None, limits.FRONT_END_PROXIED_CLIENTS)
         else:
             handshakes = self._count_handshakes()
             is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
             is_held = is_busy and not connection.is_reused
             expects_more = is_held and handshakes > 0
         self._held.append(
-            Put(
-                put_id,
-                connection.port,
-                connection.host,
-                put.path,
-                put.head,
-                public_key,
-                put.body_untrusted,
-                received_s,
-                expects_more,
-            )
+            Put(put_id, connection.port, connection.host, head, public_key, payload, received_s, expects_more)
         )
-        if not is_held or put_id % limits.PKARR_VERIFY_BATCH == 0:
+        if not is_held or put_id % limits.FRONT_END_HOLD_PUTS == 0:
             self.send_held()
             if self.channel.unsent_count() >= limits.FRONT_END_FLUSH_PUTS:
                 self.channel.flush()  # The node can replicate these while the next ones are verified.
@@ -107,7 +100,7 @@ class PutService:
             self.channel.send(put)
         self._held.clear()
 
-    def answer(self, put_id: int, response: bytes | None) -> None:
+    def answer(self, put_id: int, response: bytes) -> None:
         self.unanswered.pop(put_id).answer(response)
 
     def sweep(self) -> None:
@@ -131,8 +124,6 @@ class PutConnection:
         self._received = b""
         self._put_id = 0
         """The ID of the PUT that the node is handling, or 0."""
-        self._request_bytes = 0
-        """The size of that PUT. It stays at the start of `_received`, in case the node declines it."""
         self._since_s = time.monotonic()
         """When the current wait for the client began."""
         self._is_writing_paused = False
@@ -166,7 +157,7 @@ class PutConnection:
         self._received += data
         if not is_busy:
             self._read_request()
-        elif len(self._received) > limits.HTTP_FAST_PUT_BYTES:
+        elif len(self._received) > limits.HTTP_SMALL_HEAD_BYTES + limits.HTTP_SMALL_BODY_BYTES:
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
@@ -192,19 +183,20 @@ class PutConnection:
 
     def _read_request(self) -> None:
         received_s = time.monotonic()
-        put = read_put(self._received)
-        if put is not None and (public_key := _verified_key(put)) is not None:
-            self._request_bytes = len(self._received)
-            self._put_id = self._service.submit(self, put, public_key, received_s)
-        elif self._eof_received or not lacks_only_body(self._received):
+        head_bytes, separator, body = self._received.partition(END_OF_HEAD)
+        head_bytes += separator
+        head = read_head(head_bytes) if separator else None
+        key_untrusted = None if head is None else head.packet_key()
+        if head is None or key_untrusted is None or head.body_bytes > limits.HTTP_SMALL_BODY_BYTES:
+            self._pass_on()
+        elif len(body) == head.body_bytes and (public_key := _verified_key(key_untrusted, body)) is not None:
+            self._received = b""
+            self._put_id = self._service.submit(self, head_bytes, public_key, body, received_s)
+        elif len(body) >= head.body_bytes or self._eof_received:
             self._pass_on()
 
-    def answer(self, response: bytes | None) -> None:
+    def answer(self, response: bytes) -> None:
         self._put_id = 0
-        if response is None:
-            self._pass_on()
-            return
-        self._received = self._received[self._request_bytes :]
         self.is_reused = True
         self._since_s = time.monotonic()
         self._transport.write(response)
@@ -274,12 +266,9 @@ class PutConnection:
         self._transport.abort()
 
 
-def _verified_key(put: FastPut) -> bytes | None:
-    """Return the key at the end of the path, if the body is a valid packet for it."""
-    directory, _, key_untrusted = put.path.rpartition("/")
-    if directory not in ("/pkarr", ""):
-        return None
+def _verified_key(key_untrusted: str, payload_untrusted: bytes) -> bytes | None:
+    """Return the key, if the payload is a valid packet for it."""
     try:
-        return verify_packet(parse_key(key_untrusted), put.body_untrusted).public_key
+        return verify_packet(parse_key(key_untrusted), payload_untrusted).public_key
     except PacketError:
         return None

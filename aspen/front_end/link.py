@@ -12,8 +12,11 @@ import msgspec
 from aspen.front_end import messages
 from aspen.front_end.channel import Channel
 from aspen.front_end.tunnel import Tunnel, Tunnels
+from aspen.http.server.exchange import Exchange, Request
+from aspen.http.server.heads import read_head
 from aspen.http.server.listeners import Listener
-from aspen.http.server.put_fast_path import FastPut
+from aspen.http.server.reply import Reply
+from aspen.http.server.service import HttpService
 from aspen.tcp.acceptor import Acceptor
 from aspen.tls.listener import TlsListener
 
@@ -40,7 +43,9 @@ class Link:
         self._on_started = on_started
         self._on_report = on_report
         self._tunnels = Tunnels(self.channel)
-        self.puts: dict[int, _PutClient] = {}
+        self.puts: dict[int, _WorkerExchange] = {}
+        self._services = {name: port.http.create_service() for name, port in ports.items() if port.http}
+        """A worker has its own limit on the requests in progress at each port."""
         self.has_started = False
         self.report: messages.Report | None = None
         """The latest report. The first one shows that the worker is accepting connections."""
@@ -78,17 +83,19 @@ class Link:
                 self.drained.set()
 
     def _start_put(self, message: messages.Put) -> None:
-        listener = self._ports[message.port].http
-        assert listener is not None
-        put = FastPut(message.path, message.head, message.payload)
-        put.verified_key = message.public_key
-        put.expects_more = message.expects_more
-        in_flight = len(self.puts)
-        client = self.puts[message.put_id] = _PutClient(self, message.put_id)
-        if not listener.start_fast_put(
-            put, message.host, message.received_s, in_flight, client, client.answer
-        ):
-            client.answer(None)
+        service = self._services[message.port]
+        exchange = self.puts[message.put_id] = _WorkerExchange(service, self, message.put_id)
+        exchange.host = message.host
+        head = read_head(message.head)
+        assert head is not None  # The worker has read it too.
+        request = Request(head.method, head.target, head.headers, message.payload, exchange)
+        request.received_s = message.received_s
+        request.client = exchange
+        request.verified_key = message.public_key
+        request.expects_more = message.expects_more
+        start = service.find_handling(request)
+        assert start is not None  # A PUT has no streamed response.
+        start()
 
     def _open_tunnel(self, message: messages.OpenTunnel, sock: socket.socket | None) -> None:
         listener = self._ports[message.port].tls
@@ -111,25 +118,27 @@ class Link:
         Tunnel(self._tunnels, message.tunnel_id, listener.make_protocol(message.alpn), extra).start()
 
 
-class _PutClient:
-    """The `RequestClient` of a PUT whose connection is in the worker."""
+class _WorkerExchange(Exchange):
+    """The exchange and the `RequestClient` of a PUT whose connection is in the worker."""
 
-    def __init__(self, link: Link, put_id: int) -> None:
+    def __init__(self, service: HttpService, link: Link, put_id: int) -> None:
+        super().__init__(service)
         self._link = link
         self._put_id = put_id
         self._has_closed = False
         self._may_be_reading = True
 
-    def answer(self, response: bytes | None) -> None:
+    def send_reply(self, reply: Reply) -> None:
+        response = reply.serialize(self.response_headers)
         del self._link.puts[self._put_id]
         self._link.channel.send(messages.Answer(self._put_id, response))
+
+    def is_closing(self) -> bool:
+        return self._has_closed
 
     def mark_closed(self, *, may_be_reading: bool) -> None:
         self._has_closed = True
         self._may_be_reading = may_be_reading
-
-    def has_closed(self) -> bool:
-        return self._has_closed
 
     def is_gone(self) -> bool:
         return self._has_closed

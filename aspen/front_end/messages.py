@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from aspen.config import LogFormat, LogLevel
+from aspen.tls.contexts import ClusterOffer
 
 
 class _Message(msgspec.Struct, tag=True, array_like=True, gc=False):
@@ -59,13 +60,19 @@ class Certificate(_Message):
     chain_pem: bytes
     key_pem: bytes
     library: str
+    cluster_offer: ClusterOffer | None
 
 
 class Listen(WithSocket):
     is_http: bool
     alpn: tuple[str, ...]
     """The protocols to offer in TLS handshakes. A port without TLS has none."""
-    has_acme_challenges: bool
+
+
+class CloseHttpsPort(_Message):
+    """Close the HTTPS listener's sockets that have this port number."""
+
+    number: int
 
 
 class Poll(_Message):
@@ -104,12 +111,11 @@ class Exit(_Message):
 
 
 class Put(_Message):
-    """A complete fast-path request whose packet the worker has verified."""
+    """A small request whose packet the worker has verified."""
 
     put_id: int
     port: str
     host: str
-    path: str
     head: bytes
     public_key: bytes
     payload: bytes
@@ -121,8 +127,7 @@ class Put(_Message):
 
 class Answer(_Message):
     put_id: int
-    response: bytes | None
-    """None if the request needs a regular handler. The worker then passes the connection on."""
+    response: bytes
 
 
 class ClientClosed(_Message):
@@ -174,5 +179,5 @@ class Close(TunnelMessage):
 
 
 _EitherWay = SocketCredit | Handover | Data | Credit | Close
-ToWorker = Setup | Certificate | Listen | Poll | Drain | Exit | Answer | _EitherWay
+ToWorker = Setup | Certificate | Listen | CloseHttpsPort | Poll | Drain | Exit | Answer | _EitherWay
 ToNode = Started | Report | Drained | Put | ClientClosed | OpenTunnel | _EitherWay

@@ -10,7 +10,7 @@ import asyncio
 import socket
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -28,6 +28,7 @@ from aspen.tcp.gate import open_gates
 from aspen.tcp.proxies import Proxies
 from aspen.tcp.transport import TcpTransport
 from aspen.tls.certificates import Certificates
+from aspen.tls.contexts import ClusterOffer
 
 log = structlog.get_logger("aspen.front_end")
 
@@ -42,6 +43,7 @@ class Supervisor:
     def __init__(self, http: HttpServer, certificates: Certificates | None, proxies: Proxies | None) -> None:
         self._http = http
         self._certificates = certificates
+        self._cluster_offer: ClusterOffer | None = None
         self._proxies = proxies
         self._ports: Mapping[str, Port] = {}
         self._links: list[Link] = []
@@ -163,11 +165,27 @@ class Supervisor:
         link.channel.send(self._setup)
         self._send_certificate(link)
         for name, port in self._ports.items():
-            has_challenges = port.tls is not None and port.tls.challenge_context is not None
-            listen = messages.Listen(name, port.http is not None, port.alpn, has_challenges)
-            for sock in port.acceptor.listening_sockets:
-                link.channel.send(listen, sock.dup())
+            self._send_sockets(link, name, port.acceptor.listening_sockets)
         self._poll(link)
+
+    def _send_sockets(self, link: Link, name: str, sockets: Iterable[socket.socket]) -> None:
+        port = self._ports[name]
+        for sock in sockets:
+            link.channel.send(messages.Listen(name, port.http is not None, port.alpn), sock.dup())
+
+    def share_https_sockets(self, sockets: list[socket.socket]) -> None:
+        """Pass on sockets that the HTTPS listener has gained. A worker that is starting gets them later."""
+        for link in self._links:
+            if link.has_started:
+                self._send_sockets(link, "https", sockets)
+
+    def close_https_port(self, number: int) -> None:
+        for link in self._links:
+            link.channel.send(messages.CloseHttpsPort(number))
+
+    def use_offer(self, offer: ClusterOffer | None) -> None:
+        self._cluster_offer = offer
+        self._on_new_certificate()
 
     def _on_new_certificate(self) -> None:
         for link in self._links:
@@ -175,10 +193,9 @@ class Supervisor:
 
     def _send_certificate(self, link: Link) -> None:
         if self._certificates is not None:
-            bundle = self._certificates.bundle
-            link.channel.send(
-                messages.Certificate(bundle.chain_pem, bundle.key_pem, self._certificates.library)
-            )
+            own = self._certificates.bundle
+            library = self._certificates.library
+            link.channel.send(messages.Certificate(own.chain_pem, own.key_pem, library, self._cluster_offer))
 
     def _poll(self, link: Link) -> None:
         pool = self._http.pool

@@ -32,7 +32,7 @@ from aspen.tcp.clients import Clients
 from aspen.tcp.proxies import Proxies
 from aspen.telemetry.descriptors import close_inherited
 from aspen.telemetry.logs import configure, set_node_id
-from aspen.tls.contexts import create_context
+from aspen.tls.contexts import ClusterContexts, create_context
 from aspen.tls.listener import TlsListener
 
 _CONGESTED: Final = "the node isn't keeping up"
@@ -49,6 +49,7 @@ class Worker:
         self._splices = Splices(self._tunnels)
         self._proxies: Proxies | None = None
         self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
+        self._cluster_contexts = ClusterContexts()
         self._acceptors: dict[str, Acceptor] = {}
         self._tls_listeners: dict[str, TlsListener] = {}
         self._https: TlsListener | None = None
@@ -71,9 +72,13 @@ class Worker:
             case messages.Certificate():
                 self._certificate = message
                 self._contexts.clear()
-            case messages.Listen():
-                assert sock is not None  # A new process has free file descriptors.
+                self._cluster_contexts.use(message.cluster_offer)
+            case messages.Listen() if sock is not None:
                 self._listen(message, sock)
+            case messages.Listen():
+                self.channel.close()  # This process has no free file descriptor, but its replacement will.
+            case messages.CloseHttpsPort() if self._https is not None:
+                self._https.close_port(message.number)
             case messages.Drain():
                 self._tasks.start(self._drain())
             case messages.Exit():
@@ -113,9 +118,9 @@ class Worker:
             clients=self._service.clients,
             proxies=self._proxies,
         )
-        if listen.has_acme_challenges:
-            listener.pass_on_challenge = partial(hand_over, self.channel, listen.port)
+        listener.select_context = partial(self._cluster_contexts.select, listen.alpn)
         if listen.is_http:
+            listener.pass_on_challenge = partial(hand_over, self.channel, listen.port)
             self._https = listener
         self._tls_listeners[listen.port] = listener
         self._acceptors[listen.port] = listener.acceptor

@@ -10,9 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from aiohttp import web
-
 from aspen.http.server.errors import problem
+from aspen.http.server.reply import Reply, Response
 from aspen.http.server.routing import Call, Router
 from aspen.operations import BINARY, OCTETS, Operation, PathParameter, Permission
 from aspen.state.ports import Consistency, Proposer
@@ -34,7 +33,7 @@ _GET: Final = Operation(
 
 
 def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Proposer) -> None:
-    async def get(_call: Call, token_untrusted: str) -> web.StreamResponse:
+    async def get(_call: Call, token_untrusted: str) -> Response:
         authorization = None
         if _TOKEN.fullmatch(token_untrusted):
             authorization = CHALLENGES.get(settings, token_untrusted)
@@ -44,6 +43,6 @@ def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Propose
         if authorization is None:
             return problem(404, "not_found", "unknown challenge token")
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store"}
-        return web.Response(body=authorization, headers=headers)
+        return Reply(body=authorization, headers=headers)
 
     router.add({_GET: get})

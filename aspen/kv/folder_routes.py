@@ -12,7 +12,7 @@ import structlog
 from aiohttp import web
 
 from aspen.errors import HttpError, KeyValueStoreError
-from aspen.http.server.connection import get_exchange
+from aspen.http.server.reply import Response
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.kv.folders import Folders
@@ -43,18 +43,18 @@ class FolderRoutes:
         await call.wait_for_consistency(self.proposer)
         return await self.folders.preview(prefix, to)
 
-    async def export(self, call: Call) -> web.StreamResponse:
+    async def export(self, call: Call) -> Response:
         prefix = _readable_prefix(call)
         await call.wait_for_consistency(self.proposer)
         if call.query.get("consistency") != Consistency.STALE:
             await self.folders.lease_keeper.catch_up()
         batches = self.folders.export(prefix, call.query.get("revision"))
         first_lines = await anext(batches)  # Until the first write, an error can still be an HTTP status.
-        exchange = get_exchange(call.request)
+        exchange = call.request.exchange
         headers = {**exchange.response_headers, **call.headers, "Content-Type": operations.JSON_LINES}
         response = web.StreamResponse(headers=headers)
         try:
-            await response.prepare(call.request)
+            await response.prepare(call.request.for_streaming)
             if call.request.method != "HEAD":
                 await response.write(b"".join(first_lines))
                 async for lines in batches:

@@ -37,10 +37,10 @@ from aspen.state.kv.commands import (
     KvTxnResult,
     TxnDelete,
     TxnPut,
-    validate_key,
 )
 from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
+from aspen.state.kv.validation import validate_key
 
 Write = Callable[[KvTxn], Awaitable[KvTxnResult]]
 _Plan = Callable[[list[KvEntry]], tuple[KvTxn, int]]

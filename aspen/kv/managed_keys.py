@@ -35,13 +35,14 @@ def require_unmanaged(caller: Caller, managed: ManagedKeys, command: commands.Kv
 def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.TxnOp) -> bool:
     match command:
         case commands.KvSet():
-            puts = (commands.TxnPut(key, value) for key, value in command.pairs)
-            return _has_managed_lease(managed, [command]) or any(_touches(managed, put) for put in puts)
+            if command.lease and _has_managed_lease(managed, [command]):
+                return True
+            return any(_is_managed_put(managed, key, value) for key, value in command.pairs)
         case commands.KvTxn():
             ops = command.success + command.failure
             return _has_managed_lease(managed, ops) or any(_touches(managed, op) for op in ops)
         case commands.TxnPut():
-            return managed.manages(command.key) or _joins_checked(managed, command.key, command.value)
+            return _is_managed_put(managed, command.key, command.value)
         case commands.TxnDelete() | commands.KvIncrement():
             return managed.manages(command.key)
         case commands.KvDelete():
@@ -53,6 +54,10 @@ def _touches(managed: ManagedKeys, command: commands.KvPlainCommand | commands.T
         case commands.LeaseRevoke():
             return command.lease in managed.managed_leases()
     return False
+
+
+def _is_managed_put(managed: ManagedKeys, key: bytes, value: bytes) -> bool:
+    return managed.manages(key) or _joins_checked(managed, key, value)
 
 
 def _has_managed_lease(managed: ManagedKeys, writes: Iterable[commands.KvSet | commands.TxnOp]) -> bool:
@@ -70,4 +75,4 @@ def _joins_checked(managed: ManagedKeys, key: bytes, value: bytes) -> bool:
     if instance is None:
         return False
     service = key.removeprefix(registry.PREFIX).partition(b"/")[0].decode("latin-1")
-    return instance.owner == CHECK_OWNER or (registry.is_label(service) and managed.has_primaries(service))
+    return instance.owner == CHECK_OWNER or (registry.is_service(service) and managed.has_primaries(service))

@@ -8,6 +8,7 @@ from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.server.request import unquote
 from aspen.operations.kv_types import CompareBody, OpBody, TxnBody
 from aspen.state.kv import commands
+from aspen.state.kv.validation import validate_key
 
 _COMPARISONS: Final = {
     "=": commands.Comparison.EQUAL,
@@ -27,7 +28,7 @@ _LEASE_ID_DIGITS: Final = 19
 def parse_key_path(raw_untrusted: str) -> bytes:
     """Decode and validate a percent-encoded key. Raises `HttpError` or `KeyValueStoreError`."""
     key = unquote(raw_untrusted)
-    commands.validate_key(key)
+    validate_key(key)
     return key
 
 

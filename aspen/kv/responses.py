@@ -2,7 +2,7 @@
 
 Clients decode responses into the general types of `aspen.operations.kv_types`, but each route returns only
 some of their fields. The types here declare exactly which fields a route returns. A handler either
-constructs one of the classes, or has `select_fields` copy the fields of a derived type from a result.
+constructs one of the classes, or has `aspen.kv.routes` copy the fields of a derived type from a result.
 """
 
 from __future__ import annotations
@@ -124,18 +124,6 @@ class Renewed(msgspec.Struct):
 
     renewed: list[int]
     revision: int
-
-
-def select_fields(result: object, response_type: type[msgspec.Struct]) -> dict[str, Any]:
-    """Return the fields of `result` that `response_type` declares, omitting empty optional fields."""
-    names = response_type.__struct_fields__
-    # In a struct, the required fields precede the fields that have defaults.
-    required_count = len(names) - len(response_type.__struct_defaults__)
-    response = {name: getattr(result, name) for name in names[:required_count]}
-    for name in names[required_count:]:
-        if value := getattr(result, name, None):
-            response[name] = value
-    return response
 
 
 def without_value(entry: kv_types.KvEntry) -> EntryOfScan:

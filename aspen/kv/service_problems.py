@@ -74,7 +74,7 @@ class ServiceProblems:
         if complete_through < revision:
             return None
         paths = (event.entry.key.removeprefix(registry.PREFIX) for _, events in batches for event in events)
-        return set(filter(registry.is_label, (path.decode("latin-1").partition("/")[0] for path in paths)))
+        return set(filter(registry.is_service, (path.decode("latin-1").partition("/")[0] for path in paths)))
 
     async def _read(self, prefix: bytes) -> dict[str, Observation]:
         _, services = await read_services(self._reader, prefix)

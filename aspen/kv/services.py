@@ -10,23 +10,25 @@ A request with an `Aspen-Owner` header can't replace or remove an instance that 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
-from aiohttp import web
 
 from aspen import limits
+from aspen.base.eventual import resolve
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Pace
 from aspen.errors import HttpError, InputError, KeyValueStoreError, with_advice
 from aspen.http.audit_notes import record_note
-from aspen.http.server.connection import streaming
+from aspen.http.server.exchange import Request
+from aspen.http.server.reply import Reply
 from aspen.http.server.request import bad_query, unquote_text
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.service import Request, StreamSignal
+from aspen.http.server.service import StreamSignal
 from aspen.http.server.stall_guard import StallGuard
+from aspen.http.server.streams import streaming
 from aspen.identity import format_address
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys
@@ -43,6 +45,7 @@ from aspen.state.kv import commands
 from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
+from aspen.state.level import SERVICE_NAMES_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_kv
 
 
@@ -69,6 +72,7 @@ class ServiceRoutes:
         hub: WatchHub,
         managed: ManagedKeys,
         stall_guard: StallGuard,
+        require_level: Callable[[int], Awaitable[None]],
         monotonic_ms: Callable[[], int],
         wall_ms: Callable[[], int],
     ) -> None:
@@ -79,6 +83,7 @@ class ServiceRoutes:
         self._hub = hub
         self._managed = managed
         self._stall_guard = stall_guard
+        self._require_level = require_level
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
@@ -121,8 +126,9 @@ class ServiceRoutes:
             groups += [_prometheus_target(service, instance) for instance in instances.values()]
         return groups
 
-    async def show(self, call: Call, service: str) -> web.Response:
+    async def show(self, call: Call, service: str) -> Reply:
         query = call.query
+        service = registry.parse_service(service)
         prefix = service_key(service)
         after = query.get("after")
         wait_ms = query.get("wait_ms")
@@ -140,8 +146,8 @@ class ServiceRoutes:
             body = encode_with_items(registry.ServiceInstances(service, revision, instances=()), instances)
             return body, len(body)
 
-        body = await call.read_within_budget(read)
-        return web.Response(body=body, headers={"Content-Type": JSON, **call.headers})
+        body = await resolve(call.read_within_budget(read))
+        return Reply(body=body, headers={"Content-Type": JSON, **call.headers})
 
     def _read_service(self, prefix: bytes) -> tuple[int, _CachedInstances]:
         """Return the current revision and the instances of a service, from the cache if possible."""
@@ -169,6 +175,8 @@ class ServiceRoutes:
         owner = _parse_owner(call.request)
         standby = _parse_standby(call.request, owner)
         fields = msgspec.structs.asdict(registry.validate_instance(body))
+        if not all(map(registry.is_label, (service, instance_id, *fields["tags"]))):
+            await self._require_level(SERVICE_NAMES_LEVEL)
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:  # There was no identical registration to renew.
@@ -370,8 +378,8 @@ class ServiceRoutes:
 
         The wait also ends after `wait_ms`, or when the client or the server closes the request.
         """
-        with self._hub.watch(prefix_range(prefix), after) as watch:
-            changed = asyncio.ensure_future(watch.next())
+        with self._hub.watch(prefix_range(prefix), after, keys_only=True) as watch:
+            changed = asyncio.ensure_future(self._hub.wait_for_change(watch))
             signal = StreamSignal()
             try:
                 # Count this long poll as a stream instead of as an ordinary request. Thousands of clients can
@@ -401,7 +409,8 @@ def parse_instance_path(path: str) -> tuple[str, str, bytes]:
     service, _, instance_id = map(unquote_text, path.partition("/"))
     if not instance_id:
         raise HttpError(404, "not_found", "the path of an instance is /v1/services/<service>/<id>")
-    return service, instance_id, service_key(service, instance_id)
+    key = service_key(service, instance_id)
+    return service.lower(), instance_id.lower(), key
 
 
 def _prometheus_target(service: str, instance: ListedInstance) -> TargetGroup:
@@ -439,8 +448,8 @@ def _parse_standby(request: Request, owner: str) -> bool:
 def _parse_owner(request: Request) -> str:
     """Return the `Aspen-Owner` header, or "" if it is absent. Raises `InputError` if it is invalid."""
     owner = request.headers.get(registry.OWNER, "")
-    if owner:
-        registry.check_label(registry.OWNER, owner)
+    if owner and not registry.is_label(owner):
+        raise InputError(f"{registry.OWNER} {owner[:100]!r}: use a-z, 0-9 and - (1 to 63 characters)")
     if owner == CHECK_OWNER:
         raise InputError(f"the owner {CHECK_OWNER} is reserved for health-checked addresses")
     return owner
@@ -463,7 +472,8 @@ class _CachedInstances:
                 instance
                 for instances in services.values()
                 for instance in instances.values()
-                if (instance.passing or not only_passing) and (tag is None or tag in instance.tags)
+                if (instance.passing or not only_passing)
+                and (tag is None or tag.lower() in map(str.lower, instance.tags))
             ]
             encoded = encode_items(listed)
             if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:

@@ -7,6 +7,9 @@ slow client therefore needs no queue, and a position is valid on any node.
 recent ones. A watch that needs older changes than the cache has reads them from the history itself. If they
 are no longer in the history either, the watch fails with `KeyValueStoreError.Compacted`.
 
+A watch that is up to date is *idle*. It costs nothing until a key in its range changes: its position moves
+along with the hub's, and the hub finds it through an index of key prefixes.
+
 Changes are sent as server-sent events of two types. Both have a revision as their `id`, so a client can
 resume on any node with `Last-Event-ID`.
 
@@ -18,8 +21,8 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections import deque
-from collections.abc import Iterator
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import msgspec
@@ -27,44 +30,40 @@ import structlog
 
 from aspen import limits
 from aspen.errors import AspenError, KeyValueStoreError
-from aspen.http.server.sse import ServerSentEvent, Waker
+from aspen.http.server.sse import FanOut, encode_event
 from aspen.kv.responses import ChangesEvent, WatchedChange
+from aspen.state.kv.commands import KvChange
 from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv
-from aspen.state.kv.revisions import KvChange
 
 log = structlog.get_logger("aspen.kv")
 
 
 class RevisionChanges:
-    """The changes of one revision, possibly filtered to the key range of a watch."""
+    """The changes of one revision, in key order."""
 
-    __slots__ = ("changes", "encoded", "revision")
+    __slots__ = ("_changes", "_encoded", "keys", "revision", "size")
 
     def __init__(self, revision: int, changes: list[KvEvent]) -> None:
         self.revision = revision
-        self.changes = changes
-        self.encoded: bytes | None = None
-        """The cached JSON encoding, which is shared by all clients that receive these changes."""
+        self.keys = [change.entry.key for change in changes]
+        self.size = sum(len(change.entry.key) + len(change.entry.value) for change in changes)
+        self._changes = changes
+        self._encoded: dict[bool, tuple[int, int, bytes]] = {}
+        """By `keys_only`, the bounds of the changes that were last encoded, and their event."""
 
-    @property
-    def size(self) -> int:
-        return sum(len(change.entry.key) + len(change.entry.value) for change in self.changes)
-
-    def within(self, range_: KvRange) -> RevisionChanges | None:
-        """Return only the changes to keys in `range_`, or None if there are none."""
-        changes = [change for change in self.changes if range_.has(change.entry.key)]
-        if not changes:
-            return None
-        return self if len(changes) == len(self.changes) else RevisionChanges(self.revision, changes)
-
-    def event(self, *, keys_only: bool) -> ServerSentEvent:
-        if keys_only:
-            items = [_describe_change(event, keys_only=True) for event in self.changes]
-            return ServerSentEvent(ChangesEvent(self.revision, items), self.revision, "changes")
-        if self.encoded is None:
-            items = [_describe_change(event, keys_only=False) for event in self.changes]
-            self.encoded = msgspec.json.encode(ChangesEvent(self.revision, items))
-        return ServerSentEvent(msgspec.Raw(self.encoded), self.revision, "changes")
+    def encode(self, range_: KvRange, keys_only: bool) -> bytes:
+        """Return the event for the changes in `range_`, or nothing. Watches share equal events."""
+        start = bisect_left(self.keys, range_.start)
+        end = len(self.keys) if range_.end is None else bisect_left(self.keys, range_.end)
+        if start >= end:
+            return b""
+        cached = self._encoded.get(keys_only)
+        if cached is not None and cached[0] == start and cached[1] == end:
+            return cached[2]
+        items = [_describe_change(change, keys_only=keys_only) for change in self._changes[start:end]]
+        event = encode_event("changes", ChangesEvent(self.revision, items), self.revision)
+        self._encoded[keys_only] = start, end, event
+        return event
 
 
 def _describe_change(event: KvEvent, *, keys_only: bool) -> WatchedChange:
@@ -80,26 +79,47 @@ def _describe_change(event: KvEvent, *, keys_only: bool) -> WatchedChange:
 class Watch:
     """One client's subscription to the changes in a key range."""
 
-    def __init__(self, hub: WatchHub, range_: KvRange, position: int) -> None:
+    __slots__ = ("is_idle", "keys_only", "on_change", "position", "range")
+
+    def __init__(self, range_: KvRange, position: int, keys_only: bool) -> None:
         self.range = range_
+        self.keys_only = keys_only
         self.position = position
-        """The client has received all changes up to this revision."""
-        self.wakeup = asyncio.Event()
-        self._hub = hub
+        """The client has received all changes up to this revision. See also `WatchHub.position`."""
+        self.is_idle = False
+        """Whether the watch has taken all changes that the hub has read."""
+        self.on_change: Callable[[], None] = _ignore
+        """Called after the watch has stopped being idle. It must not raise."""
 
-    async def next(self) -> list[RevisionChanges]:
-        """Wait for changes and return them, oldest first. A large backlog takes several calls.
 
-        Raises `KeyValueStoreError.Compacted` or `StorageError`, or `CancelledError` when the hub closes.
-        """
-        while True:
-            if batches := self._hub.take_changes(self):
-                return batches
-            if self.position >= self._hub.latest_revision:
-                self.wakeup.clear()
-                await self._hub.wait_for_change(self)
-            else:
-                await asyncio.sleep(0)  # Yield while skipping a long run of changes to other keys.
+class _WatchIndex:
+    """Finds watches by key. Each is filed under its stem: a prefix that all keys in its range have."""
+
+    def __init__(self) -> None:
+        self._by_stem: dict[bytes, dict[Watch, None]] = {}
+        self._stem_lengths: Counter[int] = Counter()
+
+    def add(self, watch: Watch) -> None:
+        stem = _stem(watch.range)
+        self._by_stem.setdefault(stem, {})[watch] = None
+        self._stem_lengths[len(stem)] += 1
+
+    def remove(self, watch: Watch) -> None:
+        stem = _stem(watch.range)
+        del self._by_stem[stem][watch]
+        if not self._by_stem[stem]:
+            del self._by_stem[stem]
+        self._stem_lengths -= Counter([len(stem)])  # Subtraction drops the lengths that are no longer used.
+
+    def idle_watches_of(self, keys: list[bytes]) -> list[Watch]:
+        """Return the idle watches that have any of the sorted `keys` in their range."""
+        stems = {key[:length] for length in self._stem_lengths for key in keys}
+        return [
+            watch
+            for stem in stems
+            for watch in self._by_stem.get(stem, ())
+            if watch.is_idle and _any_within(keys, watch.range)
+        ]
 
 
 class WatchHub:
@@ -108,9 +128,8 @@ class WatchHub:
     def __init__(self, history: LmdbKv) -> None:
         self._history = history
         self._watches: set[Watch] = set()
-        self._idle_watches: set[Watch] = set()
-        """The watches that are up to date and waiting for a change."""
-        self._waker = Waker()
+        self._index = _WatchIndex()
+        self._fan_out = FanOut()
         self._revision_waiters: list[tuple[int, asyncio.Future[None]]] = []
         """The revision and future of each pending `wait_past` call."""
         self._recent: deque[RevisionChanges] = deque()
@@ -123,7 +142,7 @@ class WatchHub:
         self._closed = False
 
     @contextmanager
-    def watch(self, range_: KvRange, after: int | None) -> Iterator[Watch]:
+    def watch(self, range_: KvRange, after: int | None, *, keys_only: bool) -> Iterator[Watch]:
         """Open a watch for changes after revision `after`, or after the current revision if that is None.
 
         Raises `KeyValueStoreError.TooMany` if the node has reached its limit of watches.
@@ -133,13 +152,15 @@ class WatchHub:
             raise KeyValueStoreError.TooMany(reason)
         if not self._watches:
             self._reset_cache()
-        watch = Watch(self, range_, self.latest_revision if after is None else after)
+        watch = Watch(range_, self.latest_revision if after is None else after, keys_only)
         self._watches.add(watch)
+        self._index.add(watch)
         try:
             yield watch
         finally:
             self._watches.discard(watch)
-            self._idle_watches.discard(watch)
+            self._index.remove(watch)
+            watch.on_change = _ignore  # Break the reference cycle with its stream.
 
     async def wait_past(self, revision: int) -> None:
         """Wait until the replica's revision is greater than `revision`."""
@@ -154,43 +175,48 @@ class WatchHub:
 
     def close(self) -> None:
         self._closed = True
-        for watch in self._watches:
-            watch.wakeup.set()
         for _, future in self._revision_waiters:
             future.cancel()
 
     # --- Methods used by watches --------------------------------------------------------------
 
-    def take_changes(self, watch: Watch) -> list[RevisionChanges]:
-        """Return the next batch of changes for a watch, and advance its position past them."""
-        if watch.position >= self.latest_revision:
-            return []
+    def position(self, watch: Watch) -> int:
+        """Return the revision up to which a watch has taken all its changes."""
+        return max(watch.position, self.latest_revision) if watch.is_idle else watch.position
+
+    def take_events(self, watch: Watch) -> bytes:
+        """Return the next events of a watch, if any, and advance its position past them.
+
+        A large backlog takes several calls, until the watch is idle. Raises `KeyValueStoreError.Compacted` or
+        `StorageError`.
+        """
+        if watch.is_idle:
+            return b""
+        events: list[bytes] = []
         if watch.position < self._recent_after:
-            events = self._history.events(
+            page = self._history.events(
                 watch.position, watch.range.has, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
-            watch.position = events.complete_through
-            return [RevisionChanges(revision, changes) for revision, changes in events.batches]
-        batches: list[RevisionChanges] = []
-        for batch in reversed(self._recent):
-            if batch.revision <= watch.position:
-                break
-            if (matching := batch.within(watch.range)) is not None:
-                batches.append(matching)
-        watch.position = self.latest_revision
-        batches.reverse()
-        return batches
+            for revision, changes in page.batches:
+                events.append(RevisionChanges(revision, changes).encode(watch.range, watch.keys_only))
+            watch.position = page.complete_through
+            watch.is_idle = watch.position >= self.latest_revision
+        else:
+            for batch in reversed(self._recent):
+                if batch.revision <= watch.position:
+                    break
+                events.append(batch.encode(watch.range, watch.keys_only))
+            events.reverse()
+            watch.is_idle = True
+        return b"".join(events)
 
     async def wait_for_change(self, watch: Watch) -> None:
-        """Wait until there is a change for this watch. Raises `CancelledError` when the hub closes."""
-        self._idle_watches.add(watch)
-        try:
-            if not self._closed:
-                await watch.wakeup.wait()
-        finally:
-            self._idle_watches.discard(watch)
-        if self._closed:
-            raise asyncio.CancelledError
+        """Wait until the watch has an event, and discard it. Raises the same errors as `take_events`."""
+        has_news = asyncio.Event()
+        watch.on_change = has_news.set
+        while not self.take_events(watch):
+            has_news.clear()
+            await (has_news.wait() if watch.is_idle else asyncio.sleep(0))
 
     # --- Reading new changes ------------------------------------------------------------------
 
@@ -214,34 +240,33 @@ class WatchHub:
                 future.set_result(None)
         if not self._watches or revision <= self.latest_revision:
             return
+        previous = self.latest_revision
         try:
             events = self._history.events(
-                self.latest_revision, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
+                previous, lambda _key: True, limits.KV_WATCH_EVENTS, limits.KV_WATCH_BYTES
             )
         except KeyValueStoreError:
-            # Installing a snapshot has discarded the earlier history. Wake the watches, so that each of them
+            # Installing a snapshot has discarded the earlier history. Notify the watches, so that each
             # tries to read the history and reports the error to its client.
             self._reset_cache()
-            self._wake_watches(list(self._idle_watches))
+            self._notify([watch for watch in self._watches if watch.is_idle], previous)
             return
         batches = [RevisionChanges(revision, changes) for revision, changes in events.batches]
         for batch in batches:
             self._add_to_cache(batch)
         self.latest_revision = events.complete_through
-        keys = sorted(change.entry.key for batch in batches for change in batch.changes)
-        affected: list[Watch] = []
-        for watch in self._idle_watches:
-            if _any_within(keys, watch.range) and batches[-1].revision > watch.position:
-                affected.append(watch)
-            else:
-                watch.position = max(watch.position, self.latest_revision)
-        self._wake_watches(affected)
+        keys = sorted(key for batch in batches for key in batch.keys)
+        self._notify(self._index.idle_watches_of(keys), previous)
         if self.latest_revision < revision:
             self.wake()
 
-    def _wake_watches(self, watches: list[Watch]) -> None:
-        self._idle_watches.difference_update(watches)
-        self._waker.wake(watch.wakeup for watch in watches)
+    def _notify(self, watches: list[Watch], idle_through: int) -> None:
+        """Tell idle watches that they have changes after the revision `idle_through`."""
+        for watch in watches:
+            watch.is_idle = False
+            if watch.position < idle_through:
+                watch.position = idle_through
+        self._fan_out.notify([watch.on_change for watch in watches])
 
     def _add_to_cache(self, batch: RevisionChanges) -> None:
         self._recent.append(batch)
@@ -256,6 +281,19 @@ class WatchHub:
         self._recent_after = self.latest_revision
         self._recent.clear()
         self._recent_bytes = 0
+
+
+def _ignore() -> None:
+    pass
+
+
+def _stem(range_: KvRange) -> bytes:
+    """Return the prefix that the bounds of a range share. Every key between them has it too."""
+    stem = range_.start[: limits.KV_WATCH_INDEX_BYTES]
+    end = range_.end or b""
+    while not end.startswith(stem):
+        stem = stem[:-1]
+    return stem
 
 
 def _any_within(keys: list[bytes], range_: KvRange) -> bool:

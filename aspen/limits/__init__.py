@@ -42,6 +42,7 @@ assert (
 )
 # The HTTP and HTTPS listeners share one pool of connections, which must have room for both of them.
 assert 2 * (HTTP_IN_FLIGHT + HTTP_STREAMS) < TCP_ACTIVE_CONNECTIONS
+assert min(RESPONSE_SMALL_BYTES, KV_COMMAND_BYTES // KV_BATCH_COMMANDS) >= KV_SHARED_WRITE_BYTES
 assert KV_VALUE_BYTES < HTTP_BODY_BYTES < RAFT_ENTRY_BYTES < RAFT_FRAME_BYTES
 # A scan's last value may exceed the size of its page, and base64 adds a third.
 assert (KV_SCAN_BYTES + KV_VALUE_BYTES) * 4 / 3 < RESPONSE_PAGE_BYTES

@@ -39,6 +39,8 @@ CHECK_RESPONSE_BYTES: Final = 524_288
 CHECK_BATCH_LINES: Final = 200
 # The check of an instance that registers itself follows at most this many redirects.
 CHECK_REDIRECTS: Final = 10
+# A process that registers instances runs at most this many of their commands at a time.
+CHECK_COMMANDS: Final = 64
 # A probe doesn't count if it overlaps a silence of the quorum that exceeds both this time and two heartbeats.
 CHECK_SILENCE_MS: Final = 1_000
 # After a silence of this length, a node reports that failover has stopped, and its verdicts are void.
@@ -77,6 +79,14 @@ CHECK_REMOVE_MS: Final = 2_000
 CHECK_PROGRESS_MS: Final = 500
 # A message names at most this many addresses.
 CHECK_LISTED_ADDRESSES: Final = 10
+
+# `aspen service register --file` reads files of at most this size, with at most this many instances in total.
+CHECK_FILE_BYTES: Final = 4_194_304
+CHECK_FILE_INSTANCES: Final = 1_000
+# After an error, it tries to register an instance again at this interval.
+CHECK_FILE_RETRY_MS: Final = 2_000
+# The request body of a check in such a file may have this size, which fits into one frame of HTTP/2.
+CHECK_REQUEST_BYTES: Final = 16_384
 
 # These relations must hold however the values above are tuned.
 assert CHECK_CONFIG_BYTES < SETTING_VALUE_BYTES

@@ -18,8 +18,17 @@ CLIENT_PROBE_MS: Final = 2_000
 # A stream is considered broken after this long without data.
 CLIENT_IDLE_TIMEOUT_MS: Final = 30_000
 
-# A watch uses this shorter idle timeout if it can fail over to another node.
+# A watch uses this shorter idle timeout if its client can fail over.
 CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
+
+# Such a client also has the kernel probe an idle connection at this interval. After this many probes without
+# a reply, the machine counts as gone.
+CLIENT_KEEPALIVE_S: Final = 1
+CLIENT_KEEPALIVE_PROBES: Final = 4
+
+# A host name is looked up again after this time, and after a failure of a node, but not within the minimum.
+CLIENT_LOOKUP_MS: Final = 30_000
+CLIENT_LOOKUP_MIN_MS: Final = 1_000
 
 # The backoff between retries starts at the minimum and doubles up to the maximum.
 CLIENT_RETRY_MIN_MS: Final = 20
@@ -172,6 +181,16 @@ LOCK_REQUEUE_DELAY_MS: Final = 250
 
 # If changes never pause, `aspen kv watch --debounce` runs its command after this many debounce periods.
 WATCH_DEBOUNCE_PERIODS: Final = 10
+
+# A watch of services or several prefixes repeats a failed command after a delay that doubles in this range.
+WATCH_RETRY_MIN_MS: Final = 1_000
+WATCH_RETRY_MAX_MS: Final = 30_000
+
+# If such a watch has to wait longer than this for the cluster at its start, it acts as with --initial.
+WATCH_START_MS: Final = 2_000
+
+# A watch of a service repeats its long poll after this time. It notices a silent node only afterwards.
+WATCH_SERVICE_POLL_MS: Final = 5_000
 
 # When `aspen kv watch` stops its command, SIGKILL follows SIGTERM after this long.
 WATCH_COMMAND_GRACE_MS: Final = 2_000

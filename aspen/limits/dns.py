@@ -39,12 +39,18 @@ DNS_PADDING_BLOCK_BYTES: Final = 468
 DNS_NEGATIVE_TTL_S: Final = 3
 # The TTL of the records that are synthesized for cluster members. iroh uses the same value.
 DNS_MEMBERS_TTL_S: Final = 30
+# The TTL of the names that follow the ready members, and how long a member must be ready to return to them.
+DNS_READY_TTL_S: Final = 10
+DNS_READY_RETURN_MS: Final = 10_000
 # The TTL of TXT records that expose the key-value store.
 DNS_KV_TTL_S: Final = 5
 # Larger values in the key-value store are not exposed in DNS.
 DNS_KV_TEXT_BYTES: Final = 4_096
 # HTTP caches may keep a DNS-over-HTTPS response for at most this long, regardless of its TTL.
 DOH_MAX_AGE_S: Final = 604_800
+# The `Cache-Control` header is remembered for this many DoH replies of at most this size.
+DOH_REMEMBERED_REPLIES: Final = 8_192
+DOH_REMEMBERED_REPLY_BYTES: Final = 512
 
 # --- TCP ---
 

@@ -65,21 +65,24 @@ KV_RESERVED_PREFIX: Final = b"_system:"
 # Maximum number of keys in a batch, and of operations in each part of a transaction.
 KV_BATCH_KEYS: Final = 100
 
-# Maximum total size of the keys and values in one command.
+# Maximum number of independent writes that share one log entry.
+KV_BATCH_COMMANDS: Final = 128
+
+# Maximum total size of the keys and values in one command, and in the writes that share one log entry.
 KV_COMMAND_BYTES: Final = 2 * 1_048_576
 
 # Maximum total size of the keys and values in one page of a scan, or in a transaction's result.
-KV_SCAN_BYTES: Final = 8 * 1_048_576
+KV_SCAN_BYTES: int = 8 * 1_048_576
 
 # One range deletion stops once it has removed this many keys or this many bytes of values. The next command
 # removes the remaining keys.
-KV_DELETE_RANGE_KEYS: Final = 1_000
-KV_DELETE_RANGE_BYTES: Final = 8 * 1_048_576
+KV_DELETE_RANGE_KEYS: int = 1_000
+KV_DELETE_RANGE_BYTES: int = 8 * 1_048_576
 
 # The history of changes serves watches and reads of earlier revisions. It retains this many changes, up to
 # this total size. The size includes keys and replaced values.
-KV_HISTORY_EVENTS: Final = 200_000
-KV_HISTORY_BYTES: Final = 128 * 1_048_576
+KV_HISTORY_EVENTS: int = 200_000
+KV_HISTORY_BYTES: int = 128 * 1_048_576
 
 # Each change counts this many additional bytes towards the size of the history.
 KV_HISTORY_EVENT_BYTES: Final = 64
@@ -92,8 +95,8 @@ KV_HISTORY_COLLECT: Final = 64
 KV_REQUEST_ID_BYTES: Final = 128
 
 # Idempotency keys and their results are retained for this long, up to this number of keys.
-KV_REQUEST_MS: Final = 600_000
-KV_REQUESTS: Final = 100_000
+KV_REQUEST_MS: int = 600_000
+KV_REQUESTS: int = 100_000
 
 # Maximum size of a result that is stored with its idempotency key. For a larger result, only the fact that
 # the request ran is stored.
@@ -103,13 +106,13 @@ KV_REQUEST_RESULT_BYTES: Final = 4_096
 REQUEST_CONTINUATION_BYTES: Final = 524_288
 
 # Steps that leave this data unchanged restart the key's retention at most this often.
-REQUEST_REFRESH_MS: Final = 10_000
+REQUEST_REFRESH_MS: int = 10_000
 
 # One command removes at most this many expired idempotency keys.
 KV_REQUESTS_COLLECT: Final = 16
 
 # Maximum number of leases.
-LEASES: Final = 100_000
+LEASES: int = 100_000
 
 # The range of a lease's TTL.
 LEASE_TTL_MIN_MS: Final = 1_000

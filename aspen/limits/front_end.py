@@ -51,6 +51,8 @@ FRONT_END_BUSY_PROXY_PUTS: Final = 3
 FRONT_END_PROXIED_CLIENTS: Final = 128
 # A busy worker collects the PUTs of new connections for this long before it sends them to the node.
 FRONT_END_HOLD_MS: Final = 10
+# It sends them earlier whenever it has verified this many PUTs.
+FRONT_END_HOLD_PUTS: Final = 32
 # PUTs that aren't held are sent at the end of an iteration of the event loop, or once there are this many.
 FRONT_END_FLUSH_PUTS: Final = 8
 # A poll lowers the workers' limit per client for at most this many clients.
@@ -61,7 +63,7 @@ FRONT_END_BODY_MS: Final = 1_000
 FRONT_END_CLOSING: Final = 1_024
 # Those connections may use at most this share of the file limit.
 FRONT_END_CLOSING_FILE_SHARE: Final = 1 / 16
-# The node hands a connection without TLS to a worker after this many consecutive fast-path PUTs.
+# The node hands a connection without TLS to a worker after this many consecutive PUTs of packets.
 FRONT_END_HANDOVER_PUTS: Final = 16
 
 # These relations must hold however the values above are tuned.

@@ -19,7 +19,7 @@ TOKEN_CHANGE_ATTEMPTS: Final = 16
 # The cluster remembers this many revoked secrets of tokens and TSIG keys, and forgets the oldest.
 REVOKED_SECRETS_KEPT: Final = 2_000
 # The tokens of running requests are revalidated at this interval.
-TOKEN_CHECK_S: Final = 1
+TOKEN_CHECK_S: float = 1
 # Denied admin requests are logged once for each sender, which is identified by its local user ID or by a
 # proxy header. After this many senders, further denials are not logged.
 ADMIN_DENIALS_LOGGED: Final = 100
@@ -117,12 +117,14 @@ RESPONSE_READ_CHECK_MS: Final = 3_000
 # The kernel accepts no more of a large response while it has this much left to send.
 RESPONSE_KERNEL_UNSENT_BYTES: Final = 65_536
 
-# --- PUT fast path -----------------------------------------------------------------------------
+# --- Small requests ----------------------------------------------------------------------------
 
-# Maximum size of a request on the fast path, including its headers.
-HTTP_FAST_PUT_BYTES: Final = 4_096
-# Number of parsed header blocks that the fast path caches.
-HTTP_FAST_PUT_CACHE_SIZE: Final = 1_024
+# A request is served without aiohttp only if its request line and headers have at most this size.
+HTTP_SMALL_HEAD_BYTES: Final = 4_096
+# Over HTTP/2 and in front-end workers, a request waits for the rest of a body of up to this size.
+HTTP_SMALL_BODY_BYTES: Final = 4_096
+# Each cache of headers has this many entries: parsed heads of either version, HPACK tables, and dates.
+HTTP_HEAD_CACHE_SIZE: Final = 1_024
 
 # --- HTTP/2 ------------------------------------------------------------------------------------
 
@@ -137,12 +139,18 @@ HTTP2_RESETS_PER_S: int = 50
 HTTP2_HEADER_BLOCK_BYTES: Final = 262_144
 # Maximum size of a header block after decompression, counting 32 bytes of overhead per field.
 HTTP2_HEADER_LIST_BYTES: Final = 524_288
+# This many decoded header blocks are cached, each with at most this size and this number of fields.
+HTTP2_CACHED_BLOCKS: Final = 4_096
+HTTP2_CACHED_BLOCK_BYTES: Final = 256
+HTTP2_CACHED_FIELDS: Final = 16
 # A request waits this long for a small body before its handler starts.
 HTTP2_BODY_WAIT_MS: Final = 50
 # A handler is paused while more than this much of its response is unsent.
 HTTP2_SEND_BUFFER_BYTES: Final = 65_536
 # Maximum unsent data across all streams of a listener. Above it, the longest-stalled stream is reset.
 HTTP2_UNSENT_BYTES: Final = 128 * 1_048_576
+# A response of at most this size takes less memory than its stream, and is left out of that count.
+HTTP2_UNCHARGED_BYTES: Final = 1_024
 # A single stream counts for at most this share of HTTP2_UNSENT_BYTES. Otherwise one large response, such as
 # an export, could exceed the limit by itself and be reset.
 HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
@@ -153,8 +161,8 @@ HTTP2_IDLE_FRAMES: Final = 1_000
 
 # Maximum number of concurrent event streams.
 HTTP_STREAMS: Final = 1_024
-# After a change, watchers are woken in batches of this size, yielding to the event loop in between.
-WATCHER_WAKE_BATCH: Final = 8
+# After a change, watchers are notified in batches of this size, yielding to the event loop in between.
+WATCHER_WAKE_BATCH: Final = 32
 # A stream sends a heartbeat after this long without an event.
 HTTP_HEARTBEAT_MS: Final = 15_000
 # Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.

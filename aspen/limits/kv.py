@@ -4,6 +4,15 @@ from typing import Final
 
 from aspen.limits.format import KV_KEY_BYTES, KV_VALUE_BYTES, LEASE_TTL_MIN_MS, ZONE_RRSET_BYTES
 
+# --- Shared log entries ------------------------------------------------------------------------
+
+# A write shares its log entry with concurrent ones if its keys, values and result have at most this size,
+# and it has at most this many keys.
+KV_SHARED_WRITE_BYTES: Final = 8_192
+KV_SHARED_WRITE_KEYS: Final = 8
+# Such writes are batched until the previous batch has been applied, but for at most this long.
+KV_ENTRY_WAIT_MS: Final = 10
+
 # --- Registered services ----------------------------------------------------------------------
 
 # An instance expires after this time unless it is registered again. This is the default TTL.
@@ -11,6 +20,9 @@ SERVICE_TTL_MS: Final = 15_000
 # An instance may have at most this many addresses and tags.
 SERVICE_ADDRESSES: Final = 16
 SERVICE_TAGS: Final = 32
+# Its tags may have this size in total, and its ID this length.
+SERVICE_TAG_BYTES: Final = 2_048
+SERVICE_ID_CHARS: Final = 200
 # The output of a health check is truncated to this length.
 SERVICE_OUTPUT_CHARS: Final = 1_000
 # A service may have at most this many instances. Each instance uses one key in the key-value store, another
@@ -40,12 +52,12 @@ SERVICE_CACHE_NODES: Final = 8
 KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
 # One request counts at most this many keys.
-KV_COUNT_MAX: Final = 100_000
+KV_COUNT_MAX: int = 100_000
 # A scan yields to the event loop after this many keys or bytes. A larger value gets a slice of its own.
 KV_SLICE_KEYS: Final = 200
 KV_SLICE_BYTES: Final = 262_144
 # A stale read with `min_revision` waits at most this long for the replica to catch up.
-KV_MIN_REVISION_MS: Final = 4_000
+KV_MIN_REVISION_MS: int = 4_000
 
 # --- Restore and import -----------------------------------------------------------------------
 
@@ -68,6 +80,10 @@ ROLLBACK_SERIALS_PER_S: Final = 100
 ROLLBACK_SERIAL_JUMP_MAX: Final = 2_140_000_000
 # `aspen kv import` writes up to this many bytes of keys and values in one command.
 KV_IMPORT_BYTES: Final = 1_048_576
+# `aspen kv import` checks all keys before it writes any. Beyond this size, they wait in a temporary file.
+KV_IMPORT_MEMORY_BYTES: Final = 64 * 1_048_576
+# This is the maximum size of an export of Consul or etcd, which `aspen kv import` parses in memory.
+KV_IMPORT_DOCUMENT_BYTES: Final = 512 * 1_048_576
 # This is the maximum size of an input line of `aspen kv import`, and of the input of `aspen kv txn`.
 KV_JSON_BYTES: Final = 8 * 1_048_576
 
@@ -81,6 +97,8 @@ KV_WATCH_BYTES: Final = 262_144
 # The watches of a node share a cache of recent changes, which is limited to this many revisions and bytes.
 KV_WATCH_RECENT: Final = 1_024
 KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
+# Watches are indexed by at most this many bytes of their keys, which bounds the lookups for one change.
+KV_WATCH_INDEX_BYTES: Final = 64
 
 # --- Leases -----------------------------------------------------------------------------------
 

@@ -12,6 +12,8 @@ NOTIFICATION_ADD_ATTEMPTS: Final = 8
 NOTIFICATION_POLL_MS: Final = 10_000
 # How long a problem must have lasted, or have been gone, before a message says so.
 NOTIFICATION_LASTING_MS: Final = 60_000
+# How much longer a cluster that has never lost a member may have too few voters, because it is being set up.
+NOTIFICATION_GROWTH_MS: Final = 1_800_000
 # How long a change waits for later ones, so that they share a message.
 NOTIFICATION_GROUP_MS: Final = 20_000
 # The shortest time between two messages to a destination.

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from aspen.limits.format import PKARR_PUT_BATCH
-
 # --- Packet lifetime --------------------------------------------------------------------------
 
 # By default, a packet is rejected if its timestamp is further in the future than this.
@@ -26,8 +24,6 @@ PKARR_ENTRY_WAIT_MS: Final = 20
 # While front-end workers expect more packets, a batch waits until it has this many, or for this long.
 PKARR_FILL_PACKETS: Final = 32
 PKARR_FILL_WAIT_MS: Final = 30
-# Packets are verified in batches of this size. Larger batches would leave the log writer waiting.
-PKARR_VERIFY_BATCH: Final = 32
 
 # --- Capacity ---------------------------------------------------------------------------------
 
@@ -97,6 +93,11 @@ PKARR_REASON_BYTES: Final = 1_024
 PKARR_WATCHES_PER_CLIENT: Final = 32
 # A watch reads this many events before it yields to the event loop.
 PKARR_WATCH_BATCH: Final = 1_000
+# Refused publishers are a problem if there were some in this many seconds of the window.
+PKARR_REFUSING_SECONDS: Final = 15
+PKARR_REFUSAL_WINDOW_S: Final = 60
+# Refusals are tracked for at most this many clients.
+PKARR_REFUSED_CLIENTS: Final = 1_024
 # Each rate limiter tracks at most this many clients.
 RATE_LIMIT_PEERS: Final = 65_536
 # The `max-age` of `GET /{key}` is the packet's lowest TTL, clamped to this range.
@@ -267,6 +268,5 @@ DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 DHT_REPUBLISH_TICK_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
-assert PKARR_VERIFY_BATCH <= PKARR_PUT_BATCH
 assert DHT_NODE_BURST + 10 * DHT_NODE_QUERIES_PER_S < 50  # libtorrent bans at 50 messages in ten seconds.
 assert DHT_REPUBLISH_SKIP_MS + DHT_REPUBLISH_MS + DHT_REPUBLISH_URGENT_MS < DHT_ITEM_LIFE_MS

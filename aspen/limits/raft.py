@@ -78,7 +78,7 @@ RAFT_CLIENT_RECHECK_MS: Final = 100
 PROPOSAL_REASON_CHARS: Final = 200
 
 # A linearizable read times out after this long.
-RAFT_READ_MS: Final = 4_000
+RAFT_READ_MS: int = 4_000
 
 # An unanswered ReadIndex request is retried after this long.
 RAFT_READ_RETRY_MS: Final = 500

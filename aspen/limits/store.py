@@ -19,6 +19,9 @@ LMDB_READERS: Final = 512
 # While nothing is written, each process keeps at most this many read transactions open for reuse.
 LMDB_SPARE_READERS: Final = 4
 
+# A store isn't idle if it is read more often than this between two checks, which are about a second apart.
+LMDB_IDLE_READS: Final = 1_000
+
 # Size of LMDB's lock file. Its 192-byte header includes the first reader's slot. Further slots take 64 bytes.
 LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
 

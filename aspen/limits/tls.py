@@ -113,6 +113,8 @@ ACME_REQUEST_MS: Final = 10_000
 ACME_RESUMPTIONS: Final = 3
 ACME_RESUME_MS: Final = 1_000
 ACME_RESUME_MAX_MS: Final = 60_000
+# The most names in `acme_domains`. Some profiles of Let's Encrypt allow no more in one certificate.
+ACME_DOMAINS: Final = 25
 # The CA is asked to validate at most this many names at once with tls-alpn-01.
 ACME_ALPN_NAMES: Final = 8
 # The status of an order is polled at an interval that doubles from the first value to the second.
@@ -128,6 +130,8 @@ ACME_RETRY_MAX_MS: Final = 21_600_000
 ACME_EARLY_RETRY_MAX_MS: Final = 3_600_000
 # While DNS suggests that an order can't succeed, each attempt is postponed for up to this long.
 ACME_POSTPONE_MS: Final = 3_600_000
+# An order waits this long for the resolver to forget that a newly delegated name didn't exist.
+ACME_CACHED_DENIAL_MS: Final = 90_000
 # A Retry-After header from the CA is capped at this value.
 ACME_RETRY_AFTER_S: Final = 7 * 86_400
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import structlog
 
+from aspen.base.eventual import Eventual
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
 from aspen.dns.answer.lookup import AnswerContext
@@ -52,7 +53,7 @@ class MessageAnswers:
         self, responder: Responder, padding: Padding = Padding.NONE, *, defer: Defer | None = None
     ) -> None:
         """`defer` handles the messages that can't be answered immediately."""
-        self._responder = responder
+        self.responder = responder
         self.padding = padding
         self.defer = defer
         self.upstream: UpstreamAnswers | None = None
@@ -77,7 +78,7 @@ class MessageAnswers:
 
     @property
     def context(self) -> AnswerContext:
-        return self._responder.context
+        return self.responder.context
 
     def answer(self, query_untrusted: bytes, client: bytes = UNKNOWN_ADDRESS) -> bytes | None:
         """Return the reply to a query from `client`, a packed IP address.
@@ -107,7 +108,7 @@ class MessageAnswers:
         return reply
 
     def end_batch(self, client: bytes) -> None:
-        self._responder.end_batch()  # This comes first, because the callback may take a snapshot of its own.
+        self.responder.end_batch()  # This comes first, because the callback may take a snapshot of its own.
         replies = self._batch
         self._batch = []
         if self.on_answer is not None:
@@ -141,8 +142,8 @@ class MessageAnswers:
             cookie = self._take_cookie(query_untrusted, parsed, client)
             if cookie is not None and cookie.reply is not None:
                 return cookie.reply
-            reply = self._responder.answer(query_untrusted, parsed, DnsTransport.TCP, client, has_upstream)
-            outcome = self._responder.outcome
+            reply = self.responder.answer(query_untrusted, parsed, DnsTransport.TCP, client, has_upstream)
+            outcome = self.responder.outcome
             if outcome is Outcome.NEEDS_RESOLVER or (
                 outcome is Outcome.NEEDS_BARRIER and self.defer is not None
             ):
@@ -167,14 +168,17 @@ class MessageAnswers:
             reply = servfail(query_untrusted)
         return reply
 
-    async def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
+    def answer_with_wait(self, query_untrusted: bytes, client: bytes, peer: Any) -> Eventual[bytes | None]:
         """Like `answer`, but run the deferred handler if necessary. `peer` is the client's socket address."""
-        reply: bytes | None = None
         # Only the deferred handler verifies TSIG, and the key may select a view.
         if self.defer is None or not is_signed_query(query_untrusted):
             reply = self.answer(query_untrusted, client)
             if reply is not None or not self.must_defer:
                 return reply
+        return self._deferred_reply(query_untrusted, client, peer)
+
+    async def _deferred_reply(self, query_untrusted: bytes, client: bytes, peer: Any) -> bytes | None:
+        reply: bytes | None = None
 
         async def send(message: bytes) -> None:
             nonlocal reply

@@ -28,11 +28,14 @@ from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, HttpError, RelayError
 from aspen.http.admin.health import add_metrics
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
-from aspen.http.server.connection import HttpConnection, get_exchange, streaming
+from aspen.http.server.connection import HttpConnection
 from aspen.http.server.errors import json_response
+from aspen.http.server.exchange import Request
 from aspen.http.server.listeners import Listener
+from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Caller, Router
-from aspen.http.server.service import HttpLimits, Request, StreamSignal
+from aspen.http.server.service import HttpLimits, StreamSignal
+from aspen.http.server.streams import streaming
 from aspen.identity import Address
 from aspen.nat_relay import core
 from aspen.net.refusals import Refusals
@@ -55,6 +58,7 @@ _OPERATION: Final = Operation(
     status=101,
     tag="relay",
     ignores_unknown=True,
+    streams=True,
 )
 
 
@@ -132,7 +136,7 @@ class RelayServer:
     def _probe_port(self, request: Request) -> int:
         """Return the UDP port at the address that a client has connected to. 0 tells it not to probe."""
         bound: list[Address] = [each.get_extra_info("sockname")[:2] for each in self._probe_transports]
-        local = None if request.transport is None else request.transport.get_extra_info("sockname")
+        local = request.exchange.get_extra_info("sockname")
         matching = [(host, port) for host, port in bound if local and includes_host(host, local[0])]
         return next((port for _host, port in matching or bound), 0)
 
@@ -149,7 +153,7 @@ class RelayServer:
         if self._handlers:
             await asyncio.wait(self._handlers, timeout=2 * _CLOSE_TIMEOUT_S)
 
-    async def connect(self, call: Call) -> web.StreamResponse:
+    async def connect(self, call: Call) -> Response:
         request = call.request
         socket = web.WebSocketResponse(
             timeout=_CLOSE_TIMEOUT_S,
@@ -157,24 +161,24 @@ class RelayServer:
             max_msg_size=limits.RELAY_FRAME_BYTES,
             compress=False,
         )
-        connection = get_exchange(request)
-        if not isinstance(connection, HttpConnection) or not socket.can_prepare(request).ok:
+        connection = request.exchange
+        if not isinstance(connection, HttpConnection) or not socket.can_prepare(request.for_streaming).ok:
             raise HttpError(
                 426, "upgrade_required", "this route requires WebSocket", headers={"Upgrade": "websocket"}
             )
-        if not self.handshakes.admit(socket, client_key((request.remote,))):
+        if not self.handshakes.admit(socket, client_key((request.exchange.host,))):
             raise HttpError(503, "overloaded", "too many handshakes are in progress")
         task = asyncio.current_task()
         assert task is not None
         try:
             with streaming(request, _ClientStream(request)):
-                await socket.prepare(request)
+                await socket.prepare(request.for_streaming)
                 connection.upgrade()
                 self._handlers.add(task)
                 try:
                     await self._serve(socket, request)
                 except RelayError as error:
-                    self.refusals.record(error.code, str(error), peer=request.remote, relay=True)
+                    self.refusals.record(error.code, str(error), peer=request.exchange.host, relay=True)
                     await _refuse(socket, error)
                 except ConnectionError:
                     pass  # The client disconnected.
@@ -224,7 +228,7 @@ def _local_names(request: Request) -> tuple[str, ...]:
 
     The Host header is not used, because the client controls it.
     """
-    local_address = None if request.transport is None else request.transport.get_extra_info("sockname")
+    local_address = request.exchange.get_extra_info("sockname")
     if not isinstance(local_address, tuple):
         return ()
     host = str(local_address[0])
@@ -239,8 +243,7 @@ class _ClientStream(StreamSignal):
         self._request = request
 
     def _notify(self) -> None:
-        if self._request.transport is not None:
-            self._request.transport.close()
+        self._request.exchange.close()
 
 
 async def _receive_frame(socket: web.WebSocketResponse) -> core.Frame:
@@ -388,7 +391,7 @@ class StandaloneRelay(MetricsPage):
         if self._certificates is not None:
             yield from certificate_metrics(self._certificates)
 
-    async def _health(self, call: Call) -> web.StreamResponse:
+    async def _health(self, call: Call) -> Response:
         hub = self.server.hub
         status = {
             "status": "healthy",

@@ -6,6 +6,7 @@ import errno
 import ipaddress
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Final
 
 import ifaddr
 
+from aspen.errors import InputError
 from aspen.identity import Address
 from aspen.limits import ADDRESSES_PER_PEER
 
@@ -59,6 +61,19 @@ def usable_addresses(bound: Address) -> tuple[Address, ...]:
     ipv6 = ":" in host
     stable, expiring = _split_by_stability([*_default_sources(ipv6=ipv6), *_interface_hosts(ipv6=ipv6)])
     return _with_port([*stable, *expiring], port)
+
+
+def own_addresses() -> list[str]:
+    """Return the addresses that other machines may reach, starting with those of the default routes."""
+    return [host for host, _port in usable_addresses(("::", 0)) if not ipaddress.ip_address(host).is_loopback]
+
+
+def machine_address(is_preferred: Callable[[str], bool] = lambda _host: True) -> str:
+    """Return the address that commands assume for this machine. Raises `InputError` if it has none."""
+    own = own_addresses()
+    if not own:
+        raise InputError("this machine has no network address: connect it, or pass --address")
+    return next(filter(is_preferred, own), own[0])
 
 
 def has_only_ipv6() -> bool:

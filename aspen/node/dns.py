@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -96,6 +96,9 @@ class NodeDns(Part):
     """The source addresses for NOTIFY and transfers: those that DNS is bound to, except for wildcards."""
     udp: UdpWorkers | InProcessUdp
     notifier: Notifier
+
+    describe_members: Callable[[Iterable[PublishedNode]], Iterable[PublishedNode]]
+    """Adds the members' listeners and readiness. It is set later, because readiness depends on this part."""
 
     def __init__(
         self, node: NodeBase, addresses_of: Callable[[bytes], tuple[Address, ...]], dht: Dht | None
@@ -444,7 +447,7 @@ class NodeDns(Part):
             PublishedNode(member.node_id, member.endpoint_id, addresses_of(member.endpoint_id))
             for member in members
         ]
-        if not self._member_records.replace(nodes):
+        if not self._member_records.replace(self.describe_members(nodes)):
             return
         try:
             write_nodes(self.node.config.data_path, self._member_records.nodes)

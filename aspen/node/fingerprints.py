@@ -11,7 +11,7 @@ from aspen.http.grants import GRANTS, check_subject
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Caller
 from aspen.http.tokens import STORED_TOKENS, check_token_name
-from aspen.operations.registry import check_label
+from aspen.operations.registry import parse_service
 from aspen.state.idempotency.conditions import Aspect, Subject
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
@@ -47,8 +47,7 @@ def _setting_name(kind: str, name: str) -> str:
             suffix, view = zone_name_from_text(name)
             return FORWARD_RULES.name(rule_key(ForwardRule(name_to_text(suffix), view, servers=())))
         case "check":
-            check_label("service", name)
-            return CHECK_CONFIGS.name(name)
+            return CHECK_CONFIGS.name(parse_service(name))
         case "grant":
             return GRANTS.name(check_subject(name))
         case "token":

@@ -27,7 +27,6 @@ from aspen.node.own_addresses import OwnAddresses
 from aspen.node.peer_addresses import published_addresses
 from aspen.node.status import Reachability
 from aspen.raft.core.admission import InitialMember
-from aspen.tls.order_selection import requested_certificate
 
 log = structlog.get_logger("aspen.join")
 
@@ -58,7 +57,6 @@ class Membership(Part):
             # With `auto_cluster = N`, the cluster has N voters. Further nodes are learners until one is lost.
             self._target_voters = config.auto_cluster or RAFT_MEMBERS
         name = config.node_name or "-".join(socket.gethostname().split())
-        certificate = requested_certificate(config.dns_server.https_config)
         admin_https = http.admin_https_listen
         dns_addresses = tuple(map(format_address, config.dns_addresses)) if config.dns_server.enable else ()
         self.process = Process(
@@ -66,7 +64,6 @@ class Membership(Part):
             version=__version__,
             incarnation=network.incarnation.hex(),
             wants_vote=self._target_voters > 0,
-            certificate=certificate,
             admin_https=format_address(_https_address(config, admin_https)) if admin_https else "",
             dns_address=dns_addresses[0] if dns_addresses else "",
             other_dns_addresses=dns_addresses[1:],

@@ -25,6 +25,7 @@ from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, StorageFull
 from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
+from aspen.node.acme import Acme
 from aspen.node.aliases import NodeAliases
 from aspen.node.audit import NodeAudit
 from aspen.node.base import NodeBase, Parts
@@ -55,6 +56,7 @@ from aspen.node.pkarr import Pkarr, PkarrDiscovery
 from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
 from aspen.node.queries import NodeQueries
+from aspen.node.ready_members import ReadyMembers
 from aspen.node.repair import NodeRepair
 from aspen.node.replication import Replication
 from aspen.node.shared_config import SharedConfig
@@ -141,7 +143,7 @@ class Node(NodeBase):
         self._home_loop = HomeLoop()
         # First construct the parts that other parts depend on.
         network = Network(self)
-        tls = Tls(self, lambda: dns.context if dns else None)
+        tls = Tls(self)
         kv = NodeKv(self, network)
         checks = NodeChecks(self, kv)
         pkarr = Pkarr(self)
@@ -162,6 +164,8 @@ class Node(NodeBase):
         self.repair = NodeRepair(self, network, self._replication)
         lag = NodeLag(self, network, dns)
         self.currency = currency = NodeCurrency(self, network, lag)
+        if dns is not None:
+            dns.describe_members = ReadyMembers(self, network, currency).describe
         self.connectivity = connectivity = Connectivity(self, network, self.discovery.gossip, dns)
         self.status_source = NodeStatus(
             self, self, network, membership.process, dns, self._replication.divergence, currency, connectivity
@@ -215,6 +219,7 @@ class Node(NodeBase):
             NodeMetrics(self, dns, self.problems),
             self.rotation,
             http,
+            Acme(self, tls, http, dns, self._replication, self.status_source.reachability),
             FrontEnd(self, http, pkarr, encrypted_dns),
             # This binds late, so that a listener that is configured with the same TCP port gets it first.
             TcpPort(self, network),

@@ -26,7 +26,7 @@ from aspen.notifications.announcer import Announcer, LeaderAnnouncer
 from aspen.notifications.destinations import PREFIX, Destinations
 from aspen.notifications.routes import NotificationRoutes
 from aspen.notifications.sender import is_installed
-from aspen.operations.problems import ProblemList
+from aspen.operations.problems import ClusterProblem, ProblemList
 from aspen.problems import codes
 from aspen.problems.report import Observation
 
@@ -99,10 +99,17 @@ class NodeNotifications(Part):
         async with self._announcing:
             # An outage hides other problems, which would seem to have ended.
             if leader is not None and not outages:
-                await leader.announce(found.problems, _silent_members(found))
+                problems = tuple(problem for problem in found.problems if not self._is_growing(problem))
+                await leader.announce(problems, _silent_members(found))
             await self._outages.announce(outages)
             if leader is not None:
                 await leader.save()
+
+    def _is_growing(self, problem: ClusterProblem) -> bool:
+        """Return True if voters are missing only because the operator is still adding them."""
+        if problem.code != codes.VOTERS_MISSING.name or self.node.consensus.roster.removed:
+            return False
+        return self.node.clock.wall_ms() - problem.since_ms < limits.NOTIFICATION_GROWTH_MS
 
     def _follows_a_leader(self) -> bool:
         leader_id = self.node.proposer.freshness().leader_id

@@ -8,7 +8,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 import structlog
@@ -37,10 +37,12 @@ from aspen.pkarr.dht_network import DhtItem, DhtNetwork
 from aspen.pkarr.dht_publisher import DhtPublisher
 from aspen.pkarr.dht_republish import DhtRepublish
 from aspen.pkarr.eviction import PacketEviction
+from aspen.pkarr.relay.access import RelayAccess
 from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.capacity import Capacity, KeyAdmission
 from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
+from aspen.pkarr.relay.refusals import Refusals
 from aspen.pkarr.relay.routes import Relay
 from aspen.pkarr.relay.watch import PacketWatch
 from aspen.problems import codes
@@ -65,6 +67,7 @@ class Pkarr(Part):
         self._capacity = _capacity(config)
         admission = KeyAdmission(self._capacity, node.packets, node.cluster_secrets.current)
         self._policy = policy = PublishPolicy(_publish_rules(config), node.settings, admission)
+        self._refusals = Refusals(policy, node.packets)
         self._eviction = PacketEviction(
             node.proposer,
             node.packets,
@@ -84,7 +87,6 @@ class Pkarr(Part):
             clock=node.packet_clock,
             future_ms=future_ms,
         )
-        self.resources.push_async_callback(self.intake.close)
         events = LmdbPacketEvents(node.store)
         self._watch = PacketWatch(
             events, proposer, lambda: node.consensus.driver.applied_index, policy, node.stall_guard
@@ -103,8 +105,9 @@ class Pkarr(Part):
 
     def routes(self, http: HttpServer) -> None:
         node = self.node
-        Relay(node.proposer, node.packets, self.intake).add_routes(http.router)
-        self._watch.add_routes(http.router)
+        access = RelayAccess(http, self._policy)
+        Relay(node.proposer, node.packets, self.intake, access, self._refusals).add_routes(http.router)
+        self._watch.add_routes(http.router, access)
         close = partial(close_publishing, node.proposer, node.settings)
         add_packet_admin(
             http.router, node.proposer, node.packets, node.settings, self._retention, node.packet_clock, close
@@ -115,6 +118,9 @@ class Pkarr(Part):
         cutoff_ms = node.cluster_clock.expiry_cutoff_ms
         yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._lifetimes_ms)
         yield self._eviction
+
+    async def other_problems(self) -> Iterable[Observation]:
+        return list(self._refusals.problems())
 
     def _lifetimes_ms(self) -> tuple[int, int]:
         members = self.node.member_configs()
@@ -164,6 +170,7 @@ def _publish_rules(config: ClusterBootstrapConfig) -> PublishRules:
         denied=frozenset(map(decode_key, pkarr.denied_keys)),
         allowed=frozenset(map(decode_key, pkarr.allowed_keys)),
         is_open=pkarr.open_publishing,
+        is_open_to_readers=pkarr.open_reading,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from prometheus_client.metrics_core import Metric
@@ -35,6 +35,7 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.connectivity import Connectivity, SoleRelay
 from aspen.node.currency import NodeCurrency
 from aspen.node.dns import NodeDns
+from aspen.node.member_references import MemberReferences
 from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
 from aspen.problems import codes
@@ -44,6 +45,8 @@ from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.node.disk_faults import DiskFault
 from aspen.state.level import DASHBOARDS, cluster_level
 from aspen.telemetry.metrics import counter, gauge, gauges
+
+_FRAGILE_VOTERS: Final = 2
 
 
 class NodeStatus(Part):
@@ -77,7 +80,7 @@ class NodeStatus(Part):
     def routes(self, http: HttpServer) -> None:
         add_status(http.router, self.status)
         add_backup(http.router, self._backups.stream)
-        add_control(http.router, self.node.control, self._local, self.status)
+        add_control(http.router, self.node.control, self._local, self.status, MemberReferences(self.node))
 
     def metrics(self) -> Iterator[Metric]:
         backups = self._backups
@@ -108,6 +111,13 @@ class NodeStatus(Part):
     def checks(self) -> Iterator[Check]:
         reachability = Reachability() if self._consensus.removed else self.reachability()
         yield check_members(reachability, self.node.config.auto_cluster)
+
+    async def other_problems(self) -> list[Observation]:
+        """Two voters are less available than one, though each of them is healthy."""
+        roster = self._consensus.roster
+        if self._consensus.removed or roster.joint or len(roster.conf_state.voters) != _FRAGILE_VOTERS:
+            return []
+        return [Observation(codes.VOTERS_MISSING, "it has two, so the failure of either stops all writes")]
 
     def reachability(self) -> Reachability:
         """Return which members are reachable from this node, and what that means for the quorum."""

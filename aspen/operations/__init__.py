@@ -205,6 +205,8 @@ class Operation(msgspec.Struct, frozen=True, eq=False):
     """True if the operation only previews another one."""
     returns_secret: bool = False
     """True if the response may contain a secret, and so must not be stored under an idempotency key."""
+    streams: bool = False
+    """True if the handler sends its response piece by piece, or switches protocols."""
     monitored: bool = False
     """True if the local user `prometheus` may call the operation without a token."""
     response_bytes: int = 0

@@ -163,6 +163,7 @@ BACKUP: Final = _cluster(
         Parameter("allow_damaged", "If the store is damaged, save the data as it is, current or not.", bool),
     ),
     description="The request fails with 503 `overloaded` if another backup of this node is in progress.",
+    streams=True,
 )
 
 JOINING_CHECK: Final = "joining"

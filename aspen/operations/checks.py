@@ -45,7 +45,8 @@ class CheckConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     check: str
     """`tcp:PORT`, or an HTTP or HTTPS URL that must answer 2xx. The voters connect to each address. The URL
-    provides only the port, the path, the `Host` header and the name in the certificate."""
+    provides only the port, the path, the `Host` header and the name in the certificate. `tcp` (for
+    `port`) and `tcp://HOST:PORT` are stored as `tcp:PORT`."""
     addresses: tuple[str, ...] = ()
     """The primary addresses. There may be none if the service's instances register themselves."""
     backups: tuple[str, ...] = ()
@@ -187,7 +188,7 @@ class CheckList(msgspec.Struct, frozen=True):
 
 _SERVICE: Final = PathParameter(
     "service",
-    "The service's name, which must be a DNS label.",
+    "The service's name, in any case.",
     reader="aspen.http.server.request:unquote_text",
 )
 _DRY_RUN: Final = Parameter(

@@ -130,6 +130,7 @@ EXPORT: Final = _folder(
         CONSISTENCY,
     ),
     response_bytes=limits.RESPONSE_LISTING_BYTES,
+    streams=True,
 )
 COPY: Final = _folder(
     "POST /v1/folders/copy",

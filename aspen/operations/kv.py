@@ -229,6 +229,7 @@ WATCH: Final = _read(
         END_IF_STALLED,
     ),
     right=Permission.KEY_RANGE,
+    streams=True,
 )
 
 LEASES: Final = _read(

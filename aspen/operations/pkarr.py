@@ -51,6 +51,10 @@ _CACHE_HEADERS: Final = {
     **FRESHNESS,
 }
 
+_PRIVATE_RELAY: Final = (
+    "A relay token goes before the key, as in `/pkarr/{token}/{key}`, or is sent as a bearer token."
+)
+
 _public: Final = partial(Operation, right=Permission.PUBLIC, tag="pkarr")
 
 PUT: Final = _public(
@@ -60,7 +64,7 @@ PUT: Final = _public(
     answer=None,
     errors={
         400: "The key, size, signature, timestamp or DNS message is invalid; `error` identifies which.",
-        403: "The pkarr relay's allow list or deny list excludes this key.",
+        403: "The relay token is invalid or missing, or the allow list or the deny list excludes this key.",
         409: "A newer packet for this key is stored, or was stored and then deleted. `PUT /{key}` also "
         "returns this status if the DHT has a newer packet.",
         412: "A precondition failed.",
@@ -92,7 +96,7 @@ PUT: Final = _public(
     headers={STORED_NODES: "For `/{key}`: the number of DHT nodes that acknowledged the packet, possibly 0."},
     ignores_unknown=True,
     description="The response is sent once a quorum has the packet on disk. A packet without records "
-    "unpublishes the key.",
+    f"unpublishes the key. {_PRIVATE_RELAY}",
     idempotency=Exempt.PACKET,
 )
 GET: Final = _public(
@@ -102,6 +106,7 @@ GET: Final = _public(
     answer={SIGNED_PACKET: _PAYLOAD, RELAY_PAYLOAD: _PAYLOAD},
     errors={
         304: "The client's copy is current, according to `If-None-Match` or `If-Modified-Since`.",
+        403: "The relay token is invalid, or it is missing and `open_reading` is false.",
         404: "No packet exists for this key. If the newest item in the DHT is not a valid packet, the "
         f"`{INVALID_ITEM_SEQUENCE}` header contains its sequence number.",
         429: "The rate limit on lookups from this address was exceeded.",
@@ -117,6 +122,7 @@ GET: Final = _public(
     ),
     in_path=(_KEY,),
     headers=_CACHE_HEADERS,
+    description=_PRIVATE_RELAY,
     ignores_unknown=True,
 )
 BARE_PUT: Final = replace(PUT, route="PUT /{key}")
@@ -147,8 +153,13 @@ WATCH_KEY: Final = _public(
     "Watch a key",
     _EVENTS,
     answer={EVENT_STREAM: TEXT},
-    errors={**_GONE, 429: "This address has too many open streams."},
+    errors={
+        403: "`open_reading` is false, and the request has no bearer token that may read `packets`.",
+        **_GONE,
+        429: "This address has too many open streams.",
+    },
     parameters=(Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
+    streams=True,
 )
 
 
@@ -197,6 +208,7 @@ WATCH_ALL: Final = _packets(
     answer={EVENT_STREAM: TEXT},
     errors=_GONE,
     parameters=_RESUME_PARAMETERS,
+    streams=True,
 )
 LIST: Final = _packets(
     "GET /v1/packets",

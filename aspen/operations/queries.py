@@ -171,4 +171,5 @@ WATCH: Final = Operation(
     right=Permission.QUERIES,
     description=_DESCRIPTION,
     tag="queries",
+    streams=True,
 )

@@ -13,6 +13,8 @@ so the instance never leaves DNS.
 An instance is drained while the key `aspen/services/<service>/<id>/drained` exists. A drained instance is
 left out of DNS, even if it is registered again. Only the existence of this marker key matters. For the
 information of operators, its value records who drained the instance and when, as `{"by": …, "at_ms": …}`.
+
+As in DNS, the case of names doesn't matter. They are folded to lower case wherever they enter.
 """
 
 from __future__ import annotations
@@ -26,7 +28,14 @@ import msgspec
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.errors import InputError
-from aspen.limits import DNS_LABEL_BYTES, SERVICE_ADDRESSES, SERVICE_OUTPUT_CHARS, SERVICE_TAGS
+from aspen.limits import (
+    DNS_LABEL_BYTES,
+    SERVICE_ADDRESSES,
+    SERVICE_ID_CHARS,
+    SERVICE_OUTPUT_CHARS,
+    SERVICE_TAG_BYTES,
+    SERVICE_TAGS,
+)
 from aspen.operations.checks import CHECK_OWNER, STATE_BY_OUTPUT, AddressState
 from aspen.operations.kv_types import KvEntry
 
@@ -52,6 +61,10 @@ Tags appear at the same position, as `<tag>.<service>`, so no tag may be named `
 """
 # A host name label: letters, digits and hyphens, with no hyphen at either end.
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", re.ASCII)
+# A service's name can't start with an underscore, because that marks the form `_web._tcp` (RFC 2782).
+_SERVICE_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9_-]*[a-z0-9_])?", re.ASCII)
+_ID: Final = re.compile(r"[a-z0-9_][a-z0-9_.:@-]*", re.ASCII)
+_DNS_NAME: Final = re.compile(r"[a-z0-9_.-]+", re.ASCII | re.IGNORECASE)
 
 
 class ServiceInstance(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -61,6 +74,7 @@ class ServiceInstance(msgspec.Struct, frozen=True, omit_defaults=True):
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
     """The port in the instance's SRV record, or 0 for no SRV record."""
     tags: tuple[str, ...] = ()
+    """Any printable text. Tags are compared without regard to case."""
     weight: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 1
     """The weight in the instance's SRV record (RFC 2782)."""
     passing: bool = True
@@ -94,12 +108,57 @@ class OwnedInstance(ServiceInstance, frozen=True, omit_defaults=True):
 def service_key(service: str, instance: str = "") -> bytes:
     """Return the key of an instance or, without `instance`, the key prefix of the whole service.
 
-    Raises `InputError` if either name is not a valid label.
+    Raises `InputError` if either name is invalid.
     """
-    check_label("service", service)
-    if instance:
-        check_label("id", instance)
-    return PREFIX + f"{service}/{instance}".encode()
+    return PREFIX + f"{parse_service(service)}/{instance and parse_id(instance)}".encode()
+
+
+def parse_service(text: str) -> str:
+    """Return the name of a service in lower case. Raises `InputError` if it is invalid."""
+    if not text.isascii() or not is_service(text.lower()):
+        raise InputError(
+            f"service {text[:100]!r}: use 1 to {DNS_LABEL_BYTES} letters, digits, - and _, "
+            "with no _ or - at the start and no - at the end"
+        )
+    return text.lower()
+
+
+def is_service(text: str) -> bool:
+    """Return True if `text` is the name of a service, as it is stored."""
+    return len(text) <= DNS_LABEL_BYTES and _SERVICE_NAME.fullmatch(text) is not None
+
+
+def parse_id(text: str) -> str:
+    """Return the ID of an instance in lower case. Raises `InputError` if it is invalid."""
+    if not text.isascii() or not _is_id(text.lower()):
+        raise InputError(
+            f"id {text[:100]!r}: use 1 to {SERVICE_ID_CHARS} letters, digits and any of _-.:@, "
+            "starting with a letter, a digit or _"
+        )
+    if not is_label(text) and _is_address(text):  # `aspen service drain` would take it for a checked address.
+        raise InputError(f"id {text!r} is an IP address: add the name of the service, as in web-{text}")
+    return text.lower()
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _is_id(text: str) -> bool:
+    return len(text) <= SERVICE_ID_CHARS and _ID.fullmatch(text) is not None
+
+
+def _parse_tag(text: str) -> str:
+    """Fold a tag that is a DNS name. Others, such as `urlprefix-/API`, are data, and keep their case."""
+    if not text or not text.isprintable():
+        raise InputError(f"tag {text[:100]!r}: use one or more printable characters")
+    if text.lower() == INSTANCES_LABEL:
+        raise InputError(f"the tag {INSTANCES_LABEL!r} is reserved for the DNS names of single instances")
+    return text.lower() if _DNS_NAME.fullmatch(text) else text
 
 
 def is_label(text: str) -> bool:
@@ -107,25 +166,18 @@ def is_label(text: str) -> bool:
     return len(text) <= DNS_LABEL_BYTES and _LABEL.fullmatch(text) is not None
 
 
-def check_label(kind: str, text: str) -> None:
-    """Raise `InputError` unless `text` is a lower-case host name label. `kind` names it in the message."""
-    if not is_label(text):
-        raise InputError(f"{kind} {text[:DNS_LABEL_BYTES]!r}: use a-z, 0-9 and - (1 to 63 characters)")
-
-
 def validate_instance(instance: T) -> T:
     """Validate an instance and return it in canonical form. Raise `InputError` if it is invalid.
 
-    Addresses are normalized and deduplicated, and the health check's output is truncated.
+    Addresses and tags are normalized and deduplicated, and the health check's output is truncated.
     """
     if not 1 <= len(instance.addresses) <= SERVICE_ADDRESSES:
         raise InputError(f"an instance must have 1 to {SERVICE_ADDRESSES} addresses")
     if len(instance.tags) > SERVICE_TAGS:
         raise InputError(f"an instance can have at most {SERVICE_TAGS} tags")
-    for tag in instance.tags:
-        check_label("tag", tag)
-        if tag == INSTANCES_LABEL:
-            raise InputError(f"the tag {INSTANCES_LABEL!r} is reserved for the DNS names of single instances")
+    tags = tuple(dict.fromkeys(map(_parse_tag, instance.tags)))
+    if len("".join(tags).encode()) > SERVICE_TAG_BYTES:
+        raise InputError(f"the tags of an instance can have at most {SERVICE_TAG_BYTES} bytes in total")
     addresses = []
     for text in instance.addresses:
         try:
@@ -136,7 +188,9 @@ def validate_instance(instance: T) -> T:
             raise InputError(f"clients can't connect to {text[:100]}: use an address of this machine")
         addresses.append(str(address))
     output = instance.output[:SERVICE_OUTPUT_CHARS]
-    return msgspec.structs.replace(instance, addresses=tuple(dict.fromkeys(addresses)), output=output)
+    return msgspec.structs.replace(
+        instance, addresses=tuple(dict.fromkeys(addresses)), tags=tags, output=output
+    )
 
 
 _decoder: Final = msgspec.json.Decoder(OwnedInstance)
@@ -155,10 +209,7 @@ def read_instances(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, Owne
     instances = []
     for key, value in pairs:
         service, _, instance_id = key[len(PREFIX) :].decode("latin-1").partition("/")
-        try:
-            check_label("service", service)
-            check_label("id", instance_id)
-        except InputError:
+        if not is_service(service) or not _is_id(instance_id):
             continue
         instance = decode_instance(value)
         if instance is not None:

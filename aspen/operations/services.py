@@ -33,12 +33,12 @@ from aspen.operations.registry import (
 
 _SERVICE: Final = PathParameter(
     "service",
-    "The service's name, which must be a DNS label.",
+    "The service's name, in any case.",
     reader="aspen.http.server.request:unquote_text",
 )
 _INSTANCE: Final = PathParameter(
     "instance",
-    "`<service>/<id>`, where both parts are DNS labels.",
+    "`<service>/<id>`, in any case.",
     reader="aspen.kv.services:parse_instance_path",
 )
 _service: Final = partial(Operation, tag="services", right=Permission.SERVICE)

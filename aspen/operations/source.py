@@ -22,6 +22,7 @@ SOURCE: Final = _source(
     parameters=(Parameter("records", "Include the records.", bool, default=True), CONSISTENCY),
     right=Permission.ZONE,
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
+    streams=True,
 )
 APPLY_CONTEXT: Final = Operation(
     "GET /v1/apply-context",

@@ -315,6 +315,7 @@ EXPORT: Final = _zone_or_variant(
         CONSISTENCY,
     ),
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
+    streams=True,
 )
 CHECK: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/check",

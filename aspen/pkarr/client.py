@@ -21,6 +21,7 @@ from aspen import limits
 from aspen.base.bodies import read_body
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks
+from aspen.base.token_secrets import hide_url_tokens
 from aspen.base.z32 import KEY_CHARS, encode_key
 from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.wire.message import TXT
@@ -72,6 +73,7 @@ class DnsSource:
 _MEDIA_TYPE: Final = "application/pkarr.org/relays#payload"
 _CONFLICT_STATUSES: Final = frozenset({409, 412})
 _MAX_BACKOFF_DOUBLINGS: Final = 20
+_DETAIL_CHARS: Final = 200
 
 
 class PkarrRelayClient:
@@ -79,6 +81,7 @@ class PkarrRelayClient:
 
     Use it as an async context manager. It sends `PUT` and `GET` requests to `<url>/<key>`. The URL includes a
     path for iroh's server (`https://dns.iroh.link/pkarr`), but not for pkarr's (`https://relay.pkarr.org`).
+    That of a private relay ends with a token, which `name` and the error messages leave out.
 
     The relay isn't trusted. The client verifies every packet, and reads no more than the maximum packet size.
     """
@@ -86,7 +89,7 @@ class PkarrRelayClient:
     def __init__(self, url: str, *, timeout_ms: int = limits.PKARR_RELAY_MS) -> None:
         """Raises `ConfigError` if `url` isn't a valid HTTP or HTTPS URL."""
         self.url = parse_relay_url(url)
-        self.name = str(self.url)
+        self.name = hide_url_tokens(str(self.url))
         self._timeout = aiohttp.ClientTimeout(
             total=timeout_ms / 1_000, sock_connect=min(limits.CLIENT_CONNECT_MS, timeout_ms) / 1_000
         )
@@ -164,11 +167,12 @@ class PkarrRelayClient:
                 # An oversized payload remains oversized, and fails to parse.
                 return response.status, await read_body(response, limits.PKARR_PAYLOAD_BYTES)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            reason = f"{self.name} didn't respond: {str(error) or type(error).__name__}"
+            reason = f"{self.name} didn't respond: {hide_url_tokens(str(error)) or type(error).__name__}"
             raise NetworkError("relay_unreachable", reason) from None
 
     def _error(self, status: int, body: bytes) -> NetworkError:
-        detail = body[:200].decode("utf-8", "replace").strip()
+        # A proxy's error page may quote the path.
+        detail = hide_url_tokens(body.decode("utf-8", "replace"))[:_DETAIL_CHARS].strip()
         reason = f"{self.name} responded with status {status}"
         if detail:
             reason += f": {detail}"
@@ -187,7 +191,8 @@ def parse_relay_url(text: str) -> URL:
     except ValueError:
         is_valid = False
     if not is_valid:
-        raise ConfigError(f"invalid pkarr relay URL {text!r} (example: https://dns.iroh.link/pkarr)")
+        shown = hide_url_tokens(text)
+        raise ConfigError(f"invalid pkarr relay URL {shown!r} (example: https://dns.iroh.link/pkarr)")
     return url
 
 

@@ -112,7 +112,8 @@ VOTERS_MISSING: Final = _define(
     "warning",
     "cluster",
     "The cluster has too few voters",
-    "Start a node with an empty data directory, and check its log if it doesn't join.",
+    "Add a voter: run `aspen cluster ticket --setup` on a member and `aspen setup --join` on a new machine, "
+    "or promote a learner with `aspen cluster promote`. With `auto_cluster`, start a node without data.",
 )
 SETTINGS_DIFFER: Final = _define(
     "settings_differ",
@@ -310,6 +311,29 @@ ACME_FAILING: Final = _define(
     "Check the leader's log for the error, and compare the members' TLS settings. See "
     "docs/how-to/encrypted-dns.md.",
 )
+DELEGATION_MISSING: Final = _define(
+    "delegation_missing",
+    "warning",
+    "cluster",
+    "The certificate is waiting for a delegation to the cluster",
+    "Enter these records at the parent zone's provider, and open port 53. The certificate follows by itself.",
+)
+HTTPS_INCOMPLETE: Final = _define(
+    "https_incomplete",
+    "warning",
+    "member",
+    "{subject} can't serve or renew the cluster's certificate",
+    "Correct this on that member. See docs/reference/tls-and-proxies.md.",
+)
+HTTPS_DIFFERS: Final = _define(
+    "https_differs",
+    "warning",
+    "cluster",
+    "The members' HTTPS settings differ",
+    "Run `aspen config set acme_domains NAME` to give all members one certificate on port 443. Remove the "
+    "local values that `aspen config list` shows, and upgrade older members.",
+    needs_leader=True,
+)
 RESOLVERS_DOWN: Final = _define(
     "resolvers_down",
     "critical",
@@ -367,6 +391,50 @@ DHT_SLOW: Final = _define(
     "cluster",
     "Packets expire from the DHT before they are republished",
     "Check that the DHT is reachable, or raise dns_server.dht_publish_per_sec.",
+)
+
+# The pkarr relay
+
+PROXY_UNTRUSTED: Final = _define(
+    "proxy_untrusted",
+    "warning",
+    "cluster",
+    "Publishers behind a proxy share one rate limit, pkarr.puts_per_address, and are refused by {members}",
+    "If the proxy is yours, add its address to trusted_proxies on each node, and have it set "
+    "X-Forwarded-For. Anybody can send that header, so block an address that you don't know in the firewall.",
+)
+PUBLISHERS_LIMITED: Final = _define(
+    "publishers_limited",
+    "warning",
+    "cluster",
+    "Publishers at one address exceed its rate limit, pkarr.puts_per_address, and are refused by {members}",
+    "For your own endpoints behind a NAT, put a token from `aspen token create fleet --write relay` into "
+    "their relay URL, or raise puts_per_address. Block an address that you don't know in the firewall.",
+)
+PUBLISHING_OVERLOADED: Final = _define(
+    "publishing_overloaded",
+    "warning",
+    "cluster",
+    "Publishers exceed the total rate limit, pkarr.puts_in_all, and are refused by {members}",
+    "Raise puts_in_all with `aspen config set`, or spread the publishers over more members. If they are "
+    "strangers, block them in the firewall, or set open_publishing to false and use a relay token.",
+)
+PACKET_STORE_FULL: Final = _define(
+    "packet_store_full",
+    "warning",
+    "cluster",
+    "The packets have reached pkarr.max_packets or pkarr.max_mib, and new keys are refused by {members}",
+    "Raise max_packets or max_mib with `aspen config set`. If the publishers are strangers, block them in "
+    "the firewall, or set open_publishing to false and use a relay token.",
+)
+PUBLISHERS_LOCKED_OUT: Final = _define(
+    "publishers_locked_out",
+    "warning",
+    "cluster",
+    "Keys that have published before lack a valid relay token, and are refused by {members}",
+    "Put a token from `aspen token create fleet --write relay` into their relay URL, or check "
+    "open_publishing and the allow list. If they should stay out, use `aspen pkarr remove` or "
+    "`aspen pkarr deny add` on their keys, or block the address in the firewall.",
 )
 
 # Zones

@@ -32,8 +32,9 @@ from aspen.limits.format import KV_REQUEST_RESULT_BYTES, REQUEST_CONTINUATION_BY
 from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
 from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse, continuations_size
 from aspen.state.idempotency.conditions import Conditional, ConditionalResult, validate_subject
-from aspen.state.kv.commands import KvCommand, KvCommandResult, validate_kv_command
+from aspen.state.kv.commands import KvBatchResult, KvCommand, KvCommandResult
 from aspen.state.kv.requests import REQUEST_DIGEST_BYTES
+from aspen.state.kv.validation import validate_kv_command
 from aspen.state.packets.commands import PacketCommand, PacketCommandResult, validate_packet_command
 from aspen.state.settings import SettingCommand, SettingResult, validate_setting_command
 from aspen.state.zones.commands import ZoneCommand, ZoneResult
@@ -93,6 +94,7 @@ class Rejected(msgspec.Struct, frozen=True):
 Result = (
     PacketCommandResult
     | KvCommandResult
+    | KvBatchResult
     | SettingResult
     | ZoneResult
     | CheckpointResult
@@ -164,7 +166,7 @@ def _validate_conditional(command: Conditional) -> None:
     validate_command(command.step)
 
 
-_VALIDATORS: Final[dict[type, Callable[[Any], None]]] = {
+_VALIDATORS: Final[dict[type, Callable[[Any], object]]] = {
     command_type: validate
     for command_types, validate in (
         (PacketCommand, validate_packet_command),

@@ -83,7 +83,8 @@ class Machine:
         value = txn.get(TIME_KEY, db=self._store.tables["machine"])
         self.time_ms = self._time_stored_ms = 0 if value is None else _U64.unpack(value)[0]
         self._txn_changed_dns = False
-        self._may_defer_renewals = read_cluster_level(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
+        if not self._may_defer_renewals:  # The level never falls.
+            self._may_defer_renewals = read_cluster_level(self._store, txn) >= RENEWAL_JOURNAL_LEVEL
 
     @staticmethod
     def refuses(data: bytes) -> str | None:

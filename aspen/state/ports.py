@@ -100,7 +100,11 @@ async def propose_kv(
 
     Raises a subclass of `KeyValueStoreError` if the command fails, and the errors of `Proposer.propose`.
     """
-    result = await proposer.propose(command if request_id is None else KvOnce(request_id, command))
+    return unwrap_kv(await proposer.propose(command if request_id is None else KvOnce(request_id, command)))
+
+
+def unwrap_kv(result: object) -> tuple[Any, bool]:
+    """Return the plain result of a command, and whether it was replayed. Raises `KeyValueStoreError`."""
     replayed = isinstance(result, KvReplayed)
     if isinstance(result, KvReplayed):
         result = result.result

@@ -58,13 +58,16 @@ class Acceptor:
             self._header_readers.close()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
-        for sock in self.listening_sockets:
-            asyncio.get_running_loop().remove_reader(sock.fileno())
-            sock.close()
-        self.listening_sockets = []
+        for sock in list(self.listening_sockets):
+            self.close_socket(sock)
         if self._poller is not None:
             self._poller.release()
             self._poller = None
+
+    def close_socket(self, sock: socket.socket) -> None:
+        self.listening_sockets.remove(sock)
+        asyncio.get_running_loop().remove_reader(sock.fileno())
+        sock.close()
 
     def pause(self, reason: str) -> None:
         """Leave new connections in the kernel's backlog, until `resume` has been called for every reason."""

@@ -73,8 +73,9 @@ _member_names: dict[int, str] = {}
 _process_fields: dict[str, int] = {}
 _MAX_DEPTH: Final = 6  # Values that are nested more deeply are redacted without being inspected.
 
-# Below the warning level, these libraries log only internal details, so those levels are suppressed.
-_QUIET_LIBRARIES: Final = ("aiohttp.access", "asyncio", "quic")
+# Below the warning level, these libraries log only internal details, so those levels are suppressed. Those
+# of hpack include every HTTP/2 header and path, and with them tokens.
+_QUIET_LIBRARIES: Final = ("aiohttp.access", "asyncio", "hpack", "quic")
 
 
 def is_secret_name(name: str) -> bool:

@@ -10,17 +10,12 @@ cluster. The number of carried IDs is rate-limited (`TRACES_PER_S`).
 
 from __future__ import annotations
 
-import re
 from contextvars import ContextVar
-from itertools import count
 from typing import Final, Protocol
 
 import msgspec
 
-from aspen.limits import REQUEST_ID_CHARS
-
 HEADER: Final = "X-Request-Id"
-_ID: Final = re.compile(rf"[A-Za-z0-9._:/+=@-]{{1,{REQUEST_ID_CHARS}}}")
 
 
 class WriteTimestamps(Protocol):
@@ -38,10 +33,6 @@ class WriteTimestamps(Protocol):
 
 class RequestClient(Protocol):
     """The connection state of the client that sent a request."""
-
-    def has_closed(self) -> bool:
-        """Return True if a disconnect has already been noticed. This needs no system call."""
-        ...
 
     def is_gone(self) -> bool:
         """Return True if the client has disconnected, according to the kernel."""
@@ -104,21 +95,3 @@ async def check_client() -> None:
     trace = CURRENT.get()
     if trace is not None and trace.client is not None:
         await trace.client.check()
-
-
-class RequestIds:
-    """Assigns IDs to the requests of one listener."""
-
-    def __init__(self, prefix: str) -> None:
-        """`prefix` distinguishes the IDs of this process from those of other processes."""
-        self._prefix = prefix + "-"
-        self._count = count(1)
-
-    def assign(self, header_untrusted: str | None) -> tuple[str, bool]:
-        """Return a request's ID and whether the client supplied it. An invalid client ID is ignored."""
-        if header_untrusted is not None and _ID.fullmatch(header_untrusted):
-            return header_untrusted, True
-        return self.new(), False
-
-    def new(self) -> str:
-        return f"{self._prefix}{next(self._count):x}"

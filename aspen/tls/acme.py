@@ -1,8 +1,8 @@
 """Obtains and renews the cluster's certificate from an ACME CA (RFC 8555).
 
-The leader orders one certificate for the names of all members (see `order_selection`). It stores the
-certificate, encrypted, in the *settings*, a small key-value table that Raft replicates. Every node loads it
-from there (`SharedCertificate`).
+The leader orders one certificate for `acme_domains` and the names of all members (see `order_selection`). It
+stores the certificate, encrypted, in the *settings*, a small key-value table that Raft replicates. Every node
+loads it from there (`SharedCertificate`).
 
 The settings also contain the account key and the latest order, with its time and whether it failed. Every
 node can therefore report a failure, and a new leader respects the backoff and resumes the same order. Only
@@ -25,8 +25,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from importlib.util import find_spec
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 import structlog
@@ -45,7 +46,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.tls import certificates
 from aspen.tls.certificates import CERTIFICATE, Bundle, SharedCertificate, key_pem
 from aspen.tls.contexts import ACME_ALPN
-from aspen.tls.order_conditions import OrderGate, ReadConditions
+from aspen.tls.order_conditions import Conditions, OrderGate, ReadConditions
 from aspen.tls.order_selection import CertificateRequest, Issuer, reconcile
 
 if TYPE_CHECKING:
@@ -53,7 +54,10 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger("aspen.tls.acme")
 
-ChallengeType = Literal["http-01", "tls-alpn-01", "dns-01"]
+ChallengeFor = Callable[[str], str]
+"""Returns the type of challenge that validates a name."""
+
+NOT_INSTALLED: Final = "the Python package acme is missing: install aspen-dns[acme]"
 
 CHALLENGES: Final = SettingKind("tls/acme-challenge/", RAW)
 """All challenge responses, including the two kinds below. HTTP-01 responses are keyed by token."""
@@ -65,6 +69,10 @@ previous leader added."""
 
 _ACME_IDENTIFIER: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 _DER_DIGEST_HEADER: Final = b"\x04\x20"  # the tag and length of an OCTET STRING of 32 bytes
+
+
+def is_installed() -> bool:
+    return find_spec("acme") is not None
 
 
 def published_challenges(settings: LmdbSettings) -> list[tuple[str, str]]:
@@ -148,11 +156,11 @@ class StoredOrder(msgspec.Struct, frozen=True, array_like=True):
 async def complete_order(
     client: AcmeClient,
     stored: StoredOrder,
-    challenge_type: ChallengeType,
+    challenge_for: ChallengeFor,
     proposer: Proposer,
     records: ChallengeRecords,
 ) -> bytes:
-    """Complete an order using the given type of challenge, and return the certificate chain in PEM format.
+    """Complete an order, and return the certificate chain in PEM format.
 
     The caller must apply a timeout. Each blocking request runs in a thread of its own, so that the timeout
     can cancel the order between two requests. Raises `CertificateError` and `ProposalError`.
@@ -169,7 +177,7 @@ async def complete_order(
             await to_thread(client.finalize, order, stored.key_pem, stored.wanted.names)
             poll_ms = limits.ACME_POLL_MS
         elif order.status == "pending" and not challenges_sent:
-            await _respond_to_challenges(client, order, challenge_type, proposer, records)
+            await _respond_to_challenges(client, order, challenge_for, proposer, records)
             challenges_sent = True
         await asyncio.sleep(poll_ms / 1_000)
         poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
@@ -178,7 +186,7 @@ async def complete_order(
 async def _respond_to_challenges(
     client: AcmeClient,
     order: Order,
-    challenge_type: ChallengeType,
+    challenge_for: ChallengeFor,
     proposer: Proposer,
     records: ChallengeRecords,
 ) -> None:
@@ -190,6 +198,7 @@ async def _respond_to_challenges(
         if authorization.status != "pending":
             continue  # An earlier order has already validated this name.
         name = authorization.identifier.value
+        challenge_type = challenge_for(name)
         challenge = next(
             (candidate for candidate in authorization.challenges if candidate.type == challenge_type), None
         )
@@ -212,7 +221,7 @@ async def _respond_to_challenges(
     if txt_records:
         await _wait_for_propagation(records, txt_records)
     for index, (_, challenge) in enumerate(answered):
-        if challenge_type == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
+        if challenge.type == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
             # The CA may connect from a single address. Limit the number of concurrent validations, so that
             # it stays below our per-client limit on TLS handshakes.
             earlier_url, _ = answered[index - limits.ACME_ALPN_NAMES]
@@ -316,6 +325,7 @@ ACCOUNT: Final = "tls/acme-account/"
 ORDER: Final = Setting("tls/acme-order", RAW)
 """The setting that contains the latest order, encrypted."""
 _SEALED_CERTIFICATE: Final = Setting(CERTIFICATE, RAW)
+_NO_REQUEST: Final = CertificateRequest("", (), None)
 
 
 @dataclass(eq=False, repr=False)
@@ -326,17 +336,19 @@ class AcmeRenewalTask:
     has_long_runs = True
     interval_ms = limits.ACME_CHECK_MS
 
-    _https: HttpsConfig
+    _https: Callable[[], HttpsConfig]
+    """Returns the current settings for the CA."""
     _proposer: Proposer
     _settings: LmdbSettings
     _encryptor: KeyEncryptor
     _records: ChallengeRecords
     _member_requests: Callable[[], Sequence[CertificateRequest]]
-    """Returns the certificate requests of all members, including this one, sorted by node ID."""
+    """Returns all certificate requests, in the order that `reconcile` expects. There may be none."""
+    _challenge_for: ChallengeFor
     _read_conditions: ReadConditions
 
     def __post_init__(self) -> None:
-        self._request = self._merge_requests()
+        self._request = _NO_REQUEST
         """The certificate to order. This changes only between orders."""
         self._suggestion = _RenewalSuggestion(serial=-1)  # A placeholder that matches no certificate.
         self._order_stopwatch = _Stopwatch()
@@ -354,29 +366,40 @@ class AcmeRenewalTask:
         order = self._stored_order
         return order is not None and order.failed
 
+    @property
+    def conditions(self) -> Conditions:
+        """What this node last found in DNS as the leader, if a certificate was due."""
+        return self._gate.latest or Conditions()
+
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """Order a certificate if one is due. Errors from the CA are logged and retried with backoff.
 
         Always return False, which means that the task has no more work to do right away.
         """
-        self._request = self._merge_requests()
+        self._follow_requests()
         await self._reencrypt()
         if await self._should_order(now_ms):
             # A previous leader may already have obtained the certificate, so catch up and check again.
             await self._proposer.barrier(Consistency.CONSISTENT)
-            self._request = self._merge_requests()
+            self._follow_requests()
             if await self._should_order(now_ms):
                 await self._order(now_ms)
         return False
 
-    def _merge_requests(self) -> CertificateRequest:
-        stored = self._stored_certificate
-        current = None if stored is None else Issuer(stored.authority, stored.profile)
-        return reconcile(self._member_requests(), current)
+    def _follow_requests(self) -> None:
+        request = _NO_REQUEST
+        if requests := self._member_requests():
+            stored = self._stored_certificate
+            current = None if stored is None else Issuer(stored.authority, stored.profile)
+            request = reconcile(requests, current)
+        if request != self._request:
+            self._request = request
+            self._gate = OrderGate()
 
     async def _reencrypt(self) -> None:
         """Re-encrypt the stored values with the new cluster secret during a rotation."""
-        for setting in (_SEALED_CERTIFICATE, self._account_setting, ORDER):
+        accounts = (Setting(name, RAW) for name in self._settings.under(ACCOUNT))
+        for setting in (_SEALED_CERTIFICATE, *accounts, ORDER):
             ciphertext = setting.get(self._settings)
             if ciphertext is not None and self._encryptor.needs_reencryption(setting.name, ciphertext):
                 await self._put_encrypted(setting, self._encryptor.open(setting.name, ciphertext))
@@ -385,7 +408,7 @@ class AcmeRenewalTask:
     # --- scheduling -----------------------------------------------------------------------------
 
     async def _should_order(self, now_ms: int) -> bool:
-        if not await self._is_due(now_ms):
+        if not (self._request.names and await self._is_due(now_ms)):
             self._attempts = 0
             self._gate = OrderGate()
             await self._clear_failure()
@@ -396,7 +419,9 @@ class AcmeRenewalTask:
             is_backing_off = elapsed_ms < self._backoff_ms
             if elapsed_ms < stored.pause_ms or (is_backing_off and not stored.failed):
                 return False
+        https = self._https()
         conditions = await self._read_conditions(self._request.names)
+        conditions = conditions._replace(account=(https.acme_ca_file, https.letsencrypt_contact))
         return self._gate.allows(conditions, is_backing_off=is_backing_off)
 
     async def _clear_failure(self) -> None:
@@ -559,8 +584,9 @@ class AcmeRenewalTask:
     async def _obtain(self, stored: StoredOrder) -> None:
         """Place or resume the order and store its certificate. CA errors raise `CertificateError`."""
         client = await self._connect()
-        contact = (self._https.letsencrypt_contact or "").removeprefix("mailto:")
-        binding = self._https.acme_binding if self._uses_configured_ca else None
+        https = self._https()
+        contact = (https.letsencrypt_contact or "").removeprefix("mailto:")
+        binding = https.acme_binding if self._uses_configured_ca else None
         await to_thread(client.register, contact, binding)
         wanted = self._request
         current = self._current_certificate
@@ -572,9 +598,7 @@ class AcmeRenewalTask:
             url = await to_thread(client.new_order, wanted.names, wanted.profile, replaced)
             key = ec.generate_private_key(ec.SECP256R1())
             stored = await self._save_order(stored, url=url, key_pem=key_pem(key))
-        chain_pem = await complete_order(
-            client, stored, self._https.acme_challenge, self._proposer, self._records
-        )
+        chain_pem = await complete_order(client, stored, self._challenge_for, self._proposer, self._records)
         bundle = Bundle.parse(chain_pem, stored.key_pem)
         shared = SharedCertificate(wanted.authority, bundle.chain_pem, bundle.key_pem, wanted.profile)
         await self._put_encrypted(_SEALED_CERTIFICATE, msgspec.msgpack.encode(shared))
@@ -582,7 +606,7 @@ class AcmeRenewalTask:
 
     async def _connect(self) -> AcmeClient:
         account_key = await self._account_key()
-        ca_file = self._https.acme_ca_file if self._uses_configured_ca else None
+        ca_file = self._https().acme_ca_file if self._uses_configured_ca else None
         return await to_thread(_create_client, self._request.authority, account_key, ca_file)
 
     @property
@@ -591,7 +615,8 @@ class AcmeRenewalTask:
 
         Only then do this node's `acme_ca_file` and external account binding apply.
         """
-        return self._request.authority == self._https.directory_url
+        https = self._https()
+        return self._request.authority in (https.directory_url, https.production_url)
 
     # --- replicated settings --------------------------------------------------------------------
 
@@ -625,6 +650,8 @@ class AcmeRenewalTask:
 
 def _create_client(directory_url: str, account_key: bytes, ca_file: str | None) -> AcmeClient:
     """Create a client for the CA. This blocks, and the first call also imports the slow `acme` library."""
+    if not is_installed():
+        raise CertificateError(NOT_INSTALLED)
     from aspen.tls.acme_client import AcmeClient
 
     return AcmeClient(directory_url, account_key, ca_file)

@@ -108,6 +108,9 @@ class Bundle(NamedTuple):
         addresses = (str(address) for address in alt_names.get_values_for_type(x509.IPAddress))
         return (*alt_names.get_values_for_type(x509.DNSName), *addresses)
 
+    def covers(self, name: str) -> bool:
+        return not {name, f"*.{name.partition('.')[2]}"}.isdisjoint(self.names)
+
 
 def key_pem(private_key: PrivateKey) -> bytes:
     """Return the key as unencrypted PKCS #8. Encrypt it before storing it, or use a file with mode 0600."""
@@ -208,16 +211,18 @@ def server_context(bundle: Bundle, alpn: Sequence[str], library: str = "ssl") ->
     return create_context(bundle.chain_pem, bundle.key_pem, alpn, library)
 
 
-def certificate_metrics(certificates: Certificates) -> Iterator[Metric]:
+def certificate_metrics(certificates: Certificates, bundle: Bundle | None = None) -> Iterator[Metric]:
+    """`bundle` is the certificate whose validity is reported, if the server presents several."""
+    bundle = bundle or certificates.bundle
     yield gauge(
         "aspen_tls_certificate_not_after_timestamp_seconds",
         "Unix time at which the current certificate expires.",
-        certificates.bundle.not_after_s,
+        bundle.not_after_s,
     )
     yield gauge(
         "aspen_tls_certificate_not_before_timestamp_seconds",
         "Unix time at which the current certificate became valid.",
-        certificates.bundle.not_before_s,
+        bundle.not_before_s,
     )
     yield counter("aspen_tls_certificate_loads", "Certificates loaded.", certificates.loads)
     yield counter(
@@ -402,21 +407,18 @@ class SharedCertificate(msgspec.Struct, frozen=True, array_like=True):
 class ClusterSource:
     """A `CertificateSource` for the cluster's certificate. It uses `fallback` until that has been issued."""
 
-    def __init__(self, settings: LmdbSettings, encryptor: KeyEncryptor, fallback: CertificateSource) -> None:
+    def __init__(
+        self, settings: LmdbSettings, encryptor: KeyEncryptor, fallback: CertificateSource | None = None
+    ) -> None:
         self._settings = settings
         self._encryptor = encryptor
         self._fallback = fallback
         self._loaded_ciphertext: bytes | None = None
 
-    @property
-    def is_fallback(self) -> bool:
-        """Whether the cluster's certificate hasn't been loaded yet."""
-        return self._loaded_ciphertext is None
-
     def load(self, now_s: float) -> Bundle | None:
         ciphertext = self._settings.get(CERTIFICATE)
         if ciphertext is None:
-            return self._fallback.load(now_s)
+            return self._load_fallback(now_s)
         if ciphertext == self._loaded_ciphertext:
             return None
         try:
@@ -425,12 +427,15 @@ class ClusterSource:
             if self._loaded_ciphertext is not None:
                 raise  # Keep the certificate that is in use.
             # A node needs some certificate in order to start, so use the fallback if it has one to offer.
-            fallback_bundle = self._fallback.load(now_s)
+            fallback_bundle = self._load_fallback(now_s)
             if fallback_bundle is None:
                 raise
             return fallback_bundle
         self._loaded_ciphertext = ciphertext
         return bundle
+
+    def _load_fallback(self, now_s: float) -> Bundle | None:
+        return None if self._fallback is None else self._fallback.load(now_s)
 
 
 def decrypt_certificate(encryptor: KeyEncryptor, ciphertext: bytes) -> SharedCertificate:

@@ -8,8 +8,11 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, Final
 
+import msgspec
+
 from aspen.base.memory_file import memory_file
 from aspen.errors import CertificateError, ConfigError
+from aspen.tcp.transport import TcpTransport
 
 ACME_ALPN: Final = "acme-tls/1"  # RFC 8737 §6.2
 _ACME_ALPN_WIRE: Final = bytes([len(ACME_ALPN)]) + ACME_ALPN.encode()
@@ -20,6 +23,50 @@ _UTLS_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
 def is_acme_validation(client_hello: bytes) -> bool:
     """Return True if the client offers the protocol with which a CA validates a TLS-ALPN-01 challenge."""
     return _ACME_ALPN_WIRE in client_hello
+
+
+class ClusterOffer(msgspec.Struct, frozen=True):
+    """The certificate for `acme_domains`, and the clients that get it instead of the node's own."""
+
+    chain_pem: bytes
+    key_pem: bytes
+    library: str
+    server_names: tuple[str, ...]
+    """Clients that ask for one of these names get it on any port."""
+    port: int | None
+    """All clients of this port get it."""
+
+
+class ClusterContexts:
+    """Provides the TLS contexts for the current `ClusterOffer`, in the node and in its workers."""
+
+    def __init__(self) -> None:
+        self.use(None)
+
+    def use(self, offer: ClusterOffer | None) -> None:
+        self.offer = offer
+        self._contexts: dict[tuple[str, ...], ssl.SSLContext] = {}
+        self._entries = [] if offer is None else [_server_name_entry(name) for name in offer.server_names]
+
+    def select(self, alpn: tuple[str, ...], client_hello: bytes, tcp: TcpTransport) -> ssl.SSLContext | None:
+        """Return None if the client gets the node's own certificate.
+
+        This searches the ClientHello for the name, because utls has no SNI callback.
+        """
+        if (offer := self.offer) is None:
+            return None
+        if tcp.get_extra_info("sockname")[1] != offer.port:
+            lowered = client_hello.lower()
+            if not any(entry in lowered for entry in self._entries):
+                return None
+        if alpn not in self._contexts:
+            self._contexts[alpn] = create_context(offer.chain_pem, offer.key_pem, alpn, offer.library)
+        return self._contexts[alpn]
+
+
+def _server_name_entry(name: str) -> bytes:
+    """Encode a host name (RFC 6066 §3). Its length may look like a capital, so that is lower-cased too."""
+    return (b"\x00" + len(name).to_bytes(2) + name.encode()).lower()
 
 
 def load_library(name: str) -> Any:

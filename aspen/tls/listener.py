@@ -49,6 +49,9 @@ MakeProtocol = Callable[[str | None], Any]
 ChallengeContext = Callable[[], Coroutine[Any, Any, ssl.SSLContext]]
 """Produces the TLS context for a CA that is validating a TLS-ALPN-01 challenge."""
 
+SelectContext = Callable[[bytes, TcpTransport], ssl.SSLContext | None]
+"""Returns the TLS context for a ClientHello and its connection, or None for the listener's usual one."""
+
 _RECORD_HEADER_BYTES: Final = 5  # RFC 8446 §5.1
 _RECORD_LENGTH_OFFSET: Final = 3
 _HANDSHAKE_RECORD: Final = 22
@@ -69,6 +72,7 @@ class TlsListener:
         self.context = context
         self.make_protocol = make_protocol
         self.challenge_context = challenge_context
+        self.select_context: SelectContext | None = None
         self.pass_on_challenge: Callable[[TcpTransport, bytes], None] | None = None
         """If set, this takes over a CA's connection and its ClientHello, for another process to answer."""
         self.clients = clients or Clients()
@@ -85,20 +89,28 @@ class TlsListener:
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.acceptor = Acceptor(lambda: _Handshake(self), proxies)
         self._max_queued = capacity // 2
-        self._gates: list[Gate] = []
+        self._gates: dict[socket.socket, Gate] = {}
 
     def start(self, sock: socket.socket) -> tuple[str, int]:
         """Listen on one more bound socket and return its address. `close` closes the socket."""
         address = self.acceptor.start(sock)
-        self._gates.append(Gate(self.acceptor, sock, self._new_count, self._max_queued, self.clients))
+        self._gates[sock] = Gate(self.acceptor, sock, self._new_count, self._max_queued, self.clients)
         # A socket from systemd may have outlived a node that was killed in a storm.
         open_gates(self.acceptor)
         return address
 
+    def close_port(self, port: int) -> None:
+        """Stop accepting on the sockets with this port. Their connections stay open."""
+        for sock in list(self.acceptor.listening_sockets):
+            if sock.getsockname()[1] == port:
+                if sock in self._gates:  # A socket that couldn't listen has none.
+                    self._gates.pop(sock).stop()
+                self.acceptor.close_socket(sock)
+
     def close(self) -> None:
         """Stop accepting and abort all handshakes. Established connections stay open."""
         while self._gates:
-            self._gates.pop().stop()
+            self._gates.popitem()[1].stop()
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
         self.acceptor.close()
@@ -136,7 +148,7 @@ class TlsListener:
             queue = self._normal_queue
         queue[handshake] = None
         handshake.queue = queue
-        for gate in self._gates:
+        for gate in self._gates.values():
             gate.on_enqueued()
         self._schedule_turn()
 
@@ -249,10 +261,16 @@ class _Handshake:
             self.abort()
 
     def _start_session(self) -> TlsSession:
-        task = self._challenge_task
-        self._session = TlsSession(self._listener.context() if task is None else task.result())
+        self._session = TlsSession(self._context())
         self.since_s = time.monotonic()
         return self._session
+
+    def _context(self) -> ssl.SSLContext:
+        if self._challenge_task is not None:
+            return self._challenge_task.result()
+        select = self._listener.select_context
+        selected = None if select is None else select(self._received, self._tcp)
+        return self._listener.context() if selected is None else selected
 
     def _advance(self, session: TlsSession) -> None:
         session.incoming.write(self._received)

@@ -1,7 +1,8 @@
 """Decides which certificate a cluster orders when its members have different ACME settings.
 
 All members serve the same certificate, so its contents must not depend on which member is the leader. Each
-member publishes the certificate that its settings call for, and `reconcile` merges these requests.
+member with `cert_mode = "lets_encrypt"` publishes the certificate that its settings call for, and `reconcile`
+merges these requests with the one for `acme_domains`.
 """
 
 from __future__ import annotations
@@ -37,8 +38,19 @@ class CertificateRequest(msgspec.Struct, frozen=True, array_like=True):
         return Issuer(self.authority, self.profile)
 
 
+class HttpsSettings(msgspec.Struct, frozen=True):
+    """What a member publishes about its HTTPS settings, so that they can be compared."""
+
+    has_standard_port: bool
+    """Whether it listens on port 443."""
+    acme_domains: tuple[str, ...]
+    acme_directory: str | None
+    acme_profile: str | None
+    acme_challenge: str
+
+
 def requested_certificate(https: HttpsConfig | None) -> CertificateRequest | None:
-    """Return the certificate that a node's settings call for, or None if they do not use ACME."""
+    """Return the certificate for a node's own `domains`, or None if that doesn't come from ACME."""
     if https is None or https.mode is not CertMode.LETS_ENCRYPT:
         return None
     names = [name.lower().rstrip(".") for name in https.domains]

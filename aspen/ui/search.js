@@ -71,7 +71,7 @@ export async function mount(root, { signal, query, go }) {
   }
 }
 
-export function search(text, signal) {
+function search(text, signal) {
   return json(`/v1/search?q=${encodeURIComponent(text)}`, { signal, timeoutMs: SEARCH_TIMEOUT_MS });
 }
 

@@ -253,8 +253,9 @@ groups:
           description: The node's log shows why each worker exited.
 
       - alert: AspenRateLimited
+        # AspenProblem reports the other limits, at far lower rates, and tells publishers from strangers.
         expr: |
-          sum by (instance, limit) (rate(aspen_pkarr_rate_limited_total{job="aspen"}[5m])) > 10
+          sum by (instance, limit) (rate(aspen_pkarr_rate_limited_total{job="aspen", limit!~"put_per_address|put_in_all"}[5m])) > 10
         for: 5m
         labels:
           severity: warning

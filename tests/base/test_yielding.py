@@ -5,6 +5,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from aspen.http.server.sse import EventStream, encode_event
 from aspen.limits import (
     PACE_MAX_SLEEP_MS,
     PACE_SLICE_MS,
@@ -67,14 +68,14 @@ async def test_watchers_wake_in_ordered_batches_without_missing_events(nodes):
 
     receiving = asyncio.gather(*map(receive, watches))
     await set_keys(node, a=b"")
-    await eventually(lambda: len(received) >= 3)
+    await eventually(lambda: len(received) >= 6)  # The first batch needs no task, and isn't paced.
     for _ in range(5):  # These writes happen before all watchers have seen the first.
         await set_keys(node, b=b"")
-    assert (received, len(pauses)) == ([1] * 3, 1)
+    assert (received, len(pauses)) == ([1] * 6, 1)
     resume.set()
     await receiving
-    await eventually(lambda: len(pauses) >= 4)
-    assert (received, len(pauses)) == ([1] * 9 + [2] * 3, 4)
+    await eventually(lambda: len(pauses) >= 3)
+    assert (received, len(pauses)) == ([1] * 9 + [2] * 3, 3)
 
 
 async def test_events_create_no_tasks_or_timers(nodes):
@@ -90,3 +91,16 @@ async def test_events_create_no_tasks_or_timers(nodes):
             for watch in watches:
                 assert b"id: %d\n" % revision in await watch.conn.reader.readuntil(b"\n\n")
     assert tasks.call_count + timers.call_count < 5 * 100 / 2
+
+
+async def test_events_wake_no_task_and_are_encoded_once(empty_node):
+    watches = await open_watches(empty_node, "k", 30)
+    with (
+        patch.object(
+            EventStream, "_write_or_wait", autospec=True, side_effect=EventStream._write_or_wait
+        ) as step,
+        patch("aspen.kv.watches.encode_event", wraps=encode_event) as encode,
+    ):
+        await set_keys(empty_node, k=b"")
+        assert [(await watch.event()).id for watch in watches] == [1] * 30
+    assert (step.call_count, encode.call_count) == (0, 1)

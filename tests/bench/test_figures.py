@@ -74,13 +74,27 @@ def test_every_operation_has_two_sizes():
     assert took["aspen"] is None
 
 
-def test_page_needs_one_whole_run(report):
+def test_page_needs_all_its_results(report):
     assert plots.missing_results(report) == []
     assert not any("machine" in each for each in report["figures"]), "a result is from another run"
     figures = plots.by_name(report)
-    report["figures"].remove(figures["put_3node_rps"])
+    report["figures"].remove(figures["requests_put_3_rps"])
     figures["snapshot_1m_s"]["aspen"] = None
-    assert plots.missing_results(report) == ["put_3node_rps", "snapshot_1m_s"]
+    assert plots.missing_results(report) == ["requests_put_3_rps", "snapshot_1m_s"]
+
+
+def test_rerun_replaces_a_whole_benchmark_and_is_named(report):
+    rows = [each | {"aspen": 7.0} for each in report["figures"] if each["bench"] == "requests"]
+    results = plots.merged(report, {"machine": "64 cores", "figures": rows})
+    assert plots.by_name(results) == plots.by_name(report) | {each["name"]: each for each in rows}
+    assert "`requests` ran separately, on 64 cores." in plots.update_page(
+        plots.PAGE.read_text("utf-8"), results
+    )
+    assert "requests_put_rps" in plots.missing_results(
+        plots.merged(report, {"machine": "", "figures": rows[-1:]})
+    )
+    whole_run = {"machine": "64 cores", "figures": report["figures"]}
+    assert plots.merged(results, whole_run) == whole_run
 
 
 @pytest.mark.parametrize(
@@ -137,9 +151,5 @@ def test_performance_page_and_readme_match_the_recorded_figures(report):
         "run python scripts/plots.py docs/explanation/performance.json"
     )
     assert plots.PLOT.read_text("utf-8") == plots.svg(report)
-    named = {each["name"]: [each["aspen"], each.get("peer")] for each in report["figures"]}
-    readme = (ROOT / "README.md").read_text("utf-8")
-    shown = re.findall(r"\| (\d[\d,]{2,})(?:, durable)? \([\w-]+: ([\d,]+\d)", readme)
-    names = ("mix_qps", "relay_renewal_rps", "put_3node_rps")
-    for name, row in zip(names, shown, strict=True):
-        assert [float(number.replace(",", "")) for number in row] == pytest.approx(named[name], rel=0.02)
+    readme = plots.README.read_text("utf-8")
+    assert plots.headline_table(plots.by_name(report)) in readme

@@ -2,7 +2,7 @@
 
 import pytest
 
-from aspen.checks.core.config import ServiceCheck, parse_endpoint, validate_config, validate_load
+from aspen.checks.core.config import ServiceCheck, validate_config, validate_load
 from aspen.client import CheckConfig
 from aspen.errors import InputError
 
@@ -36,8 +36,10 @@ def test_only_plain_unicast_addresses_are_accepted(place):
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"check": "curl example.com"}, "must be tcp:PORT"),
-        ({"check": "file:///etc/passwd"}, "must be tcp:PORT"),
+        ({"check": "curl example.com"}, "the voters run no commands"),
+        ({"check": "file:///etc/passwd"}, "is not a check"),
+        ({"check": "tcp"}, "needs the instance's port"),
+        ({"check": "tcp://10.0.0.1:80"}, "use via"),
         ({"check": "tcp:0"}, "port"),
         ({"check": "http://example.com:70000/"}, "port"),
         ({"check": "http:///health"}, "host name"),
@@ -62,8 +64,24 @@ def test_invalid_checks_are_rejected(fields, reason):
 
 
 def test_url_gives_port_host_and_path():
-    endpoint = parse_endpoint("https://www.example.com:8443/health?full=1#top")
+    config = CheckConfig("https://www.example.com:8443/health?full=1#top", (PUBLIC,))
+    (target,) = ServiceCheck("web", config).targets.values()
+    endpoint = target.probe.endpoint
     assert endpoint == ("https", 8443, "www.example.com", "www.example.com:8443", "/health?full=1")
+
+
+@pytest.mark.parametrize(
+    ("check", "stored"),
+    [
+        ("tcp", "tcp:8000"),
+        ("TCP:80", "tcp:80"),
+        (f"tcp://{PUBLIC}:80", "tcp:80"),
+        ("tcp://db.example.com:80", "tcp:80"),
+        (" HTTP://example.com/Health", "http://example.com/Health"),
+    ],
+)
+def test_checks_are_stored_in_the_form_that_all_versions_read(check, stored):
+    assert validate_config(CheckConfig(check, (PUBLIC,), port=8000), allow_local=False).check == stored
 
 
 def test_ids_are_labels():

@@ -9,8 +9,9 @@ from contextlib import closing, suppress
 import pytest
 
 from aspen import limits
+from aspen.client import HealthCheck, ServiceInstance
+from aspen.client.instance_checks import CheckRunner
 from aspen.client.probes import HttpProber
-from aspen.client.services import ServiceInstance, parse_check
 from tests.support.programs import needs
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -130,8 +131,8 @@ async def curl(url: str) -> tuple[int, bytes]:
 
 
 async def registered_check(url: str) -> str | None:
-    failure = await parse_check(url, ServiceInstance(("192.0.2.7",)))()
-    return failure and failure.removeprefix(f"{url}: ")
+    failure = await CheckRunner().bind(HealthCheck(url, name="web"), ServiceInstance(("127.0.0.1",)), 60)()
+    return failure and failure.removeprefix("web: ")
 
 
 def redirect(location: str, headers: str = "") -> bytes:

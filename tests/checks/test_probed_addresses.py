@@ -80,6 +80,14 @@ def test_a_missing_route_to_one_address_is_a_failure(checks_lab):
     assert (unrouted["state"], unrouted["last_failure"]) == ("failing", "network is unreachable")
 
 
+def test_voters_abstain_if_their_own_kernel_denies_the_connection(checks_lab):
+    for node in checks_lab.nodes:
+        node.on.ip("route add prohibit 198.51.100.81")
+    _, denied = checks_lab.check("denied", SERVER, "198.51.100.81", every_ms=5_000)
+    assert denied["state"] == "pending"
+    assert "can't open a connection" in denied["last_failure"]
+
+
 def test_working_servers_stay_after_an_outage_of_the_voters(checks_lab):
     first = checks_lab.nodes[0]
 

@@ -322,6 +322,26 @@ print(sys.modules.keys() & "asyncio aiohttp pydantic rich structlog yarl aspen.c
     assert subprocess.check_output([sys.executable, "-c", script], text=True).splitlines()[-1] == "set()"
 
 
+def test_short_commands_skip_unused_parts_of_libraries_and_collect_no_garbage(fake_node):
+    script = f"""
+import gc, sys
+from aspen.cli.main import main
+at_start = set(sys.modules)
+gc.collect()
+collections = set()
+gc.callbacks.append(lambda *_: collections.add("collected"))
+sys.argv = ["aspen", "kv", "put", "k", "v", "--addr", "{fake_node.url}"]
+try:
+    main()
+finally:
+    print(*collections, *sys.modules.keys() - at_start)
+"""
+    printed = set(subprocess.check_output([sys.executable, "-c", script], text=True).split())
+    assert "http.client" in printed
+    unused = "bz2 calendar importlib.metadata lzma random shellingham ssl subprocess aspen.cli.record"
+    assert printed & {"collected", *unused.split()} == set()
+
+
 @pytest.mark.parametrize("line", ["import a.test -", "export a.test", "secondary a.test --primary 127.0.0.1"])
 def test_whole_zone_commands_do_not_import_aiohttp(fake_node, line):
     command = [sys.executable, "-X", "importtime", "-m", "aspen.cli.main", "zone", *line.split()]

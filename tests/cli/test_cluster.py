@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.errors import JoinError
 from aspen.identity import Identity
 from aspen.limits import CONTROL_MS, CONTROL_PROGRESS_MS

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.config.sources import load_config
 from aspen.identity import Identity
 from tests.support.cli.documented import BIN, allocate_port_ranges

@@ -11,7 +11,7 @@ import typer
 from structlog.testing import capture_logs
 
 from aspen import build
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.cli.spellings import COMMAND_HINTS, GROUP_VERBS, OPTION_HINTS, SYNONYMS
 from aspen.config import setting_types
 from aspen.config.sources import convert_value
@@ -210,7 +210,7 @@ def test_add_replaces_nothing(line, listing, code):
         ("snapshot restore a.db", "`aspen cluster restore FILE`"),
         ("help backup", "`aspen cluster backup FILE`"),
         ("service deregister web", "`aspen service remove NAME ID`"),
-        ("service watch web -- ./reload.sh", "--json | while read"),
+        ("service watch web api", "aspen kv watch --service NAME"),
         ("view set internal 10.0.0.0/8", "missing its option: --network or "),
         ("zone defaults ns1.example.org", "missing its option: --ns."),
         ("catalog services", "`aspen service list`"),

@@ -11,6 +11,7 @@ import pytest
 from aspen.client import SyncClient
 from aspen.client.sync import Lock, Session
 from aspen.errors import ClientNotFound
+from aspen.limits import KV_BATCH_KEYS
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.cluster import running
 
@@ -193,7 +194,7 @@ def test_invalid_import_line_is_reported_by_number(kv):
         ({"key": "a", "value": "new", "value_base64": "b2xk"}, "value and value_base64 differ"),
         ({"key": "a", "key_base64": "Yg==", "value": "1"}, "key and key_base64 differ"),
         ({"key": "a", "value": "1", "tll": 60}, "unknown field 'tll'"),
-        ({"key": "a", "value": "YQ==", "flags": 0}, "from Consul"),
+        ({"key": "a", "value": "YQ==", "flags": 0}, "unknown field 'flags'"),
         ({"key": "YQ==", "value": "YQ==", "mod_revision": 3}, "unknown field 'mod_revision'"),
         ({"key": "a", "value_base64": "%"}, "value_base64 is not base64"),
         ({"key": "a", "value": "\ud800"}, "value is not text"),
@@ -201,10 +202,71 @@ def test_invalid_import_line_is_reported_by_number(kv):
         ({"key": "a", "value": "1", "ttl": True}, "ttl must be 1 to"),
         ({"key": "a", "value": "1", "ttl": "60"}, "ttl must be 1 to"),
         ({"key": "a", "key_base64": "YQ==", "value": "1", "lease": 7}, "replace lease with ttl"),
-        ([{"key": "a", "value": "1"}], "one key per line"),
+        ("a=1", "one key per line"),
     ):
         refused = kv("import", "-", stdin=b"\n" + json.dumps(line).encode(), code=Exit.USAGE).stderr
         assert (refused.startswith("aspen: line 2: "), says in refused) == (True, True), refused
+    assert kv("scan", "--count").stdout == "0\n"
+
+
+CONSUL_EXPORT = [
+    {"key": "app/", "flags": 0, "value": ""},
+    {"key": "app/größe", "flags": 42, "value": "AP8="},
+]
+CONSUL_RESPONSE = [
+    {"LockIndex": 0, "Key": "app/", "Flags": 0, "Value": None, "CreateIndex": 7, "ModifyIndex": 7},
+    {"LockIndex": 0, "Key": "app/größe", "Flags": 0, "Value": "AP8="},
+    {"LockIndex": 1, "Key": "leader", "Flags": 0, "Value": "MQ==", "Session": "adf4238a"},
+]
+ETCD_EXPORT = {
+    "header": {"revision": 4},
+    "kvs": [
+        {"key": "YXBwLw==", "create_revision": 2, "mod_revision": 2, "version": 1},
+        {"key": "YXBwL2dyw7bDn2U=", "value": "AP8="},
+        {"key": "bGVhZGVy", "value": "MQ==", "lease": 7587892},
+    ],
+    "count": 3,
+}
+
+
+@pytest.mark.parametrize(
+    ("export", "warning"),
+    [
+        (CONSUL_EXPORT, "no flags, so it drops those of 1 key: 'app/größe'"),
+        (CONSUL_RESPONSE, "skipping 1 key with a Consul session, which would never end: 'leader'"),
+        (ETCD_EXPORT, "skipping 1 key with an etcd lease, which would never end: 'leader'"),
+    ],
+)
+def test_exports_of_consul_and_etcd_are_imported(kv, export, warning):
+    pretty = json.dumps(export, indent="\t", sort_keys=True, ensure_ascii=False).replace("\n", "\r\n")
+    for saved in (json.dumps(export).encode(), pretty.encode("utf-8-sig"), pretty.encode("utf-16")):
+        assert kv("import", "-", stdin=saved, says=warning).stdout == "imported 2 keys\n"
+        stored = [
+            (line["key"], line["value_base64"]) for line in map(json.loads, kv("export").stdout.splitlines())
+        ]
+        assert stored == [("app/", ""), ("app/größe", "AP8=")]
+        kv("delete", "--prefix", "app/")
+
+
+def test_nothing_is_imported_from_invalid_input(kv):
+    many = "".join(f'{{"key": "k{number}", "value": ""}}\n' for number in range(2 * KV_BATCH_KEYS))
+    for export, says in (
+        (many + "{", f"line {2 * KV_BATCH_KEYS + 1}: not JSON"),
+        (json.dumps(CONSUL_EXPORT, indent=1)[:-5], "line 10: not JSON"),
+        ([], "no keys"),
+        ({"header": {}}, "no keys"),
+        (CONSUL_RESPONSE[2:], "no keys"),
+        (ETCD_EXPORT | {"more": True}, "incomplete"),
+        ({"header": {}, "kvs": [{"key": "YQ=="}, {"key": "Yg=="}]}, "--keys-only"),
+        ({"header": {}, "kvs": [{"key": "a"}]}, "entry 1: key is not base64"),
+        ([*CONSUL_EXPORT, {"key": "b", "flags": 0, "value": "%"}], "entry 3: the value of 'b' is not base64"),
+        ([*CONSUL_EXPORT, {"key": "k" * 501, "flags": 0}], "entry 3: the key 'kkk"),
+        ([*CONSUL_EXPORT, {"key": "app/", "namespace": "qa"}], "entries 1 and 3 have the same key 'app/'"),
+        ([{"key": "debug", "value": "true"}], "entry 1: the value of 'debug' is not text in base64"),
+        (["app/"], "entry 1: not an object"),
+    ):
+        text = export if isinstance(export, str) else json.dumps(export)
+        assert says in kv("import", "-", stdin=text.encode(), code=Exit.USAGE).stderr
     assert kv("scan", "--count").stdout == "0\n"
 
 
@@ -216,6 +278,17 @@ def test_watch_streams_changes(kv):
     assert plain == [f"{first}  put  'w/a'  '1'", f"{first + 2}  delete  'w/a'"]
     shown = kv("watch", "--key", "w/a", "--from", str(first), "--count", "2", "--json").stdout.splitlines()
     assert [json.loads(line)["type"] for line in shown] == ["put", "delete"]
+
+
+def test_watch_prints_each_change_of_several_prefixes_once(kv):
+    first = kv.json("put", "a/b/1", "1")["revision"]
+    for key in ("other", "a/2", "c/3"):
+        kv("put", key, "1")
+    prefixes = ("--prefix", "a/b/", "--prefix", "c/", "--prefix", "a/")
+    lines = kv("watch", *prefixes, "--from", first, "--count", 3, "--json").stdout.splitlines()
+    assert sorted(json.loads(line)["key"] for line in lines) == ["a/2", "a/b/1", "c/3"]
+    service = kv.json("watch", *prefixes, "--service", "web", "--count", 1)
+    assert (service["type"], service["service"], service["instances"]) == ("service", "web", [])
 
 
 @pytest.mark.parametrize("words", ["--prefix p/", "p/ --prefix", "p/ --prefix --json", "--prefix --json p/"])
@@ -263,6 +336,7 @@ def test_aliases_of_other_tools_work(kv):
         ("watch -- echo changed", "--prefix ''"),
         ("watch -type=key -key=k", "aspen kv watch KEY"),
         ("watch k --prefix app/", "either KEY or --prefix"),
+        ("watch --service web --from 1", "can't be used with --from"),
         ("watch k --keep-going", "need a command"),
         ("watch k --initial --from 1", "can't be used with --from"),
         ("lock -- true", "Missing NAME"),

@@ -34,6 +34,7 @@ class Running(ForkedAspen):
         self.stdout = base.with_suffix(".out")
         self.stderr = base.with_suffix(".err")
         self.stdout.touch()
+        self.stderr.touch()
         environment = environment_without_aspen() | {"ASPEN_ADDR": ",".join(addrs)}
         streams = {"stdin": stdin, "stdout": self.stdout, "stderr": self.stderr}
         super().__init__(["kv", *map(str, arguments)], environment, start_new_session=True, **streams)
@@ -374,6 +375,68 @@ def test_debounced_watch_runs_after_a_pause_and_without_one(kv, client, name):
     watcher.ends_with(143)
 
 
+def register(client, service: str, instance_id: str) -> None:
+    client.kv_put(f"aspen/services/{service}/{instance_id}", '{"addresses": ["192.0.2.7"]}', ttl_ms=600_000)
+
+
+def test_watch_of_several_sources_needs_only_their_permissions(kv, client, single_node):
+    client.kv_put("left/old", "")
+    rights = ("--read", "keys:left/", "--read", "keys:right/", "--read", "keys:aspen/services/front/")
+    token = json.loads(
+        aspen("token", "create", "renderer", *rights, "--json", "--addr", single_node.addr).stdout
+    )
+    sources = ("--prefix", "left/", "--prefix", "right/", "--service", "front", "--token", token["token"])
+    script = 'echo "$ASPEN_WATCH_EVENT|$ASPEN_WATCH_KEY$ASPEN_WATCH_SERVICE|$(cat)"'
+    watcher = kv("watch", *sources, "--", "sh", "-c", script)
+
+    def last_run(at_least: int) -> list[str]:
+        return watcher.lines(at_least)[-1].split("|")
+
+    wait_until(lambda: any(line.startswith("service|front|") for line in watcher.lines()))
+    runs = len(watcher.lines())
+    client.kv_put("right/new", "1")
+    assert last_run(runs + 1) == ["put", "right/new", "1"]
+    client.kv_delete("left/old")
+    assert last_run(runs + 2) == ["delete", "left/old", ""]
+    register(client, "front", "one")
+    assert [instance["id"] for instance in json.loads(last_run(runs + 3)[2])["instances"]] == ["one"]
+
+
+def test_busy_prefix_does_not_hold_back_another(kv, client, tmp_path):
+    first = client.kv_batch((f"busy/{number}", "") for number in range(99)).revision
+    client.kv_put("quiet/key", "")
+    script = f'mkdir {tmp_path}/running && echo "$ASPEN_WATCH_KEY" && rmdir {tmp_path}/running'
+    watcher = kv(
+        "watch", "--prefix", "busy/", "--prefix", "quiet/", "--from", first, "--", "sh", "-c", script
+    )
+    wait_until(lambda: "quiet/key" in watcher.lines())
+    assert watcher.lines().index("quiet/key") < 99
+    assert watcher.stderr.read_text() == ""
+
+
+def test_failed_command_for_a_service_is_repeated(kv, tmp_path):
+    script = f"test -e {tmp_path}/failed && echo repeated || {{ touch {tmp_path}/failed; exit 9; }}"
+    watcher = kv("watch", "--service", "absent", "--", "sh", "-c", script)
+    assert watcher.lines(1) == ["repeated"]
+    watcher.terminate()
+    watcher.ends_with(143, "failed with exit code 9 for 'absent'")
+
+
+@pytest.mark.nightly
+def test_watch_with_a_command_waits_for_the_cluster_to_start(start, tmp_path):
+    node = NodeProcess(1, tmp_path / "node", workers=0)
+    node.init = True
+    with node, SyncClient([node.addr]) as client:
+        wait_settled(node)
+        client.kv_put("b/key", "set")
+        node.stop()
+        watcher = start([node], "watch", "--prefix", "a/", "--prefix", "b/", "--count", 1, "--", "cat")
+        wait_until(lambda: "will resume" in watcher.stderr.read_text())
+        node.start()
+        watcher.ends_with(0)
+    assert watcher.lines() == ["set"]
+
+
 def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
     node = NodeProcess(1, tmp_path / "node", workers=0)
     node.init = True
@@ -385,6 +448,8 @@ def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
         lost = client.kv_batch([("app/changed", "new"), ("app/added", "new")]).revision
         watcher = start([node], "watch", "--prefix", "app/", "--initial", "--count", 6, "--", *PRINT_CHANGE)
         without_initial = start([node], "watch", "app/added", "--from", lost, "--", *PRINT_CHANGE)
+        several = start([node], "watch", "--prefix", "app/a", "--service", "web", "--", *PRINT_CHANGE)
+        wait_until(lambda: any(" service " in line for line in several.lines()))
         watcher.lines(3)
         without_initial.lines(1)
         node.stop()
@@ -394,6 +459,7 @@ def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):
         node.start()
         wait_settled(node)
         watcher.lines(5)
+        wait_until(lambda: several.lines()[-1].endswith("delete app/added []"))
         client.kv_put("app/later", "new")
         watcher.ends_with(0, "resumes with the current values")
         without_initial.ends_with(Exit.FAILED, "With --initial")

@@ -16,7 +16,14 @@ from aspen.config.sources import load_config
 from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
 from aspen.discovery.core.join import Ticket
 from aspen.errors import AspenError
-from aspen.identity import ClusterSecret, Identity
+from aspen.identity import ClusterSecret, ClusterSecrets, Identity
+from aspen.identity.key_encryption import KeyEncryptor
+from aspen.notifications.destinations import DESTINATIONS, StoredDestination
+from aspen.state.store.backup_format import Encoder, Header
+from aspen.state.store.chunks import Chunk
+from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
+from aspen.state.zones.apply import SEALED_RINGS
+from aspen.tls.certificates import CERTIFICATE
 
 SUPPLIED = Path(__file__).parents[2] / "deploy/systemd"
 SECRET = "the-secret-of-this-cluster"
@@ -39,9 +46,9 @@ def ticket(secret=SECRET, host="127.0.0.2", age_s=0, is_setup=True) -> str:
     return plain.sign(ISSUER.endpoint_id, ISSUER.sign, issued_s, b"n" * 16, is_setup=is_setup).encode()
 
 
-def plan(machine, join=None, **flags):
+def plan(machine, join=None, restore=None, **flags):
     questions = Questions(**{"address": "127.0.0.1"} | flags)
-    return make_plan(machine, questions, None if join is None else parse_setup_ticket(join))
+    return make_plan(machine, questions, None if join is None else parse_setup_ticket(join), restore)
 
 
 def shareable_settings_in(file: Path) -> list[str]:
@@ -66,6 +73,11 @@ def test_neither_the_supplied_nor_the_written_file_overrides_a_shared_setting(ma
         ({"address": "::"}, "choose an address"),
         ({"address": "203.0.113.1"}, "--public-address"),
         ({"origin": "https://example.com"}, "must be a domain name"),
+        ({"origin": "aspen.test", "acme": True}, "no public CA"),
+        ({"origin": "relay", "acme": True}, "no public CA"),
+        ({"origin": "_relay.example.com", "acme": True}, "no public CA"),
+        ({"restore": SUPPLIED}, "needs a backup file"),
+        ({"restore": SUPPLIED / "aspen.toml"}, "not an Aspen backup"),
         ({"join": ""}, "ticket --setup"),
         ({"join": ticket(is_setup=False)}, "ticket --setup"),
         ({"join": ticket()[:-9]}, "copied all of it"),
@@ -141,3 +153,65 @@ def test_a_secret_with_special_characters_is_read_back_unchanged(machine):
     assert machine.config().cluster_secret == secret
     script = with_variables("", {"SECRET": secret}) + 'printf %s "$SECRET"'
     assert subprocess.check_output(["sh", "-c", script], text=True) == secret
+
+
+def backup_with(file: Path, settings: dict[str, bytes]) -> Path:
+    header = Header(STATE_SCHEMA, b"c" * 16, 1, 9, 1, 0, 0, "", (), STATE_TABLES, {"settings": len(settings)})
+    rows = sorted((name.encode(), value) for name, value in settings.items())
+    encoder = Encoder()
+    chunk = Chunk(0, STATE_TABLES.index("settings"), tuple(rows))
+    file.write_bytes(encoder.begin(header) + encoder.chunk(chunk) + encoder.end())
+    return file
+
+
+def sealed(name: str) -> bytes:
+    return KeyEncryptor(ClusterSecrets.of([SECRET])).seal(name, b"private")
+
+
+@pytest.fixture
+def backup(tmp_path, monkeypatch):
+    monkeypatch.setenv("ASPEN_CLUSTER_SECRET", SECRET)
+    return backup_with(tmp_path / "aspen.backup", {CERTIFICATE: sealed(CERTIFICATE)})
+
+
+@pytest.mark.parametrize("name", [CERTIFICATE, SEALED_RINGS.name(1), DESTINATIONS.name("mail")])
+def test_a_restore_needs_the_secret_that_decrypts_the_backup(machine, tmp_path, monkeypatch, name):
+    value = sealed(name)
+    if name.startswith(DESTINATIONS.prefix):
+        value = DESTINATIONS.codec.encode(StoredDestination("id", "mail", value))
+    backup = backup_with(tmp_path / "aspen.backup", {name: value})
+    monkeypatch.delenv("ASPEN_CLUSTER_SECRET", raising=False)
+    with pytest.raises(AspenError, match="needs the backup's cluster secret"):
+        plan(machine, restore=backup)
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": "the-secret-after-a-rotation"})
+    with pytest.raises(AspenError, match="doesn't decrypt"):
+        plan(machine, restore=backup)
+    machine.add_variables({"ASPEN_CLUSTER_SECRET_ACCEPTED": SECRET})
+    assert plan(machine, restore=backup).cluster_secret == "the-secret-after-a-rotation"
+    monkeypatch.setenv("ASPEN_CLUSTER_SECRET", SECRET)
+    with pytest.raises(AspenError, match="differs"):
+        plan(machine, restore=backup)
+
+
+def test_a_restore_refuses_a_truncated_backup_and_a_machine_with_data(machine, backup):
+    write_joined(machine.data_dir, Joined(node_id=1))
+    with pytest.raises(AspenError, match="has a node's data"):
+        plan(machine, restore=backup)
+    backup.write_bytes(backup.read_bytes()[:-1])
+    with pytest.raises(AspenError, match="truncated"):
+        plan(machine, restore=backup)
+
+
+def test_an_interrupted_restore_is_repeated_only_until_its_store_is_complete(machine, backup, tmp_path):
+    machine.restoring_file.write_text(plan(machine, restore=backup).backup.digest)
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
+    write_joined(machine.data_dir, Joined(node_id=1))
+    assert plan(machine, restore=backup).backup
+    with pytest.raises(AspenError, match="restore was interrupted"):
+        plan(machine)
+
+    (machine.data_dir / "current").write_text("state-1\n")
+    for resumed in (plan(machine), plan(machine, restore=backup)):
+        assert (resumed.backup, resumed.is_first_node) == (None, True)
+    with pytest.raises(AspenError, match="has a node's data"):
+        plan(machine, restore=backup_with(tmp_path / "other.backup", {"other": b"value"}))

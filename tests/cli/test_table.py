@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.table import Column, Table
 from rich.text import Text
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from tests.support.cli.runner import aspen
 from tests.support.real_node import set_limit
 from tests.support.tiers import scaled

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, redirect_stderr
 
 import pytest
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from tests.support.node_handle import quiet_node

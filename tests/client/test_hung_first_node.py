@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 import typer
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.client import Client, NodeZones
 from aspen.identity import Identity
 from tests.support.cli.runner import aspen
@@ -94,9 +94,9 @@ class HungNode:
 def hung(monkeypatch):
     responds = resolve_name("aspen.cli.common:_responds")
 
-    def with_less_patience_for_it(addr):
-        with patch("aspen.limits.CLIENT_PROBE_MS", 50 if addr == node.url else 60_000):
-            return responds(addr)
+    def with_less_patience_for_it(target):
+        with patch("aspen.limits.CLIENT_PROBE_MS", 50 if target.addr == node.url else 60_000):
+            return responds(target)
 
     monkeypatch.setattr("aspen.cli.common._responds", with_less_patience_for_it)
     with socket.create_server(("127.0.0.2", 0)) as listener:

@@ -58,6 +58,32 @@ def test_survivors_serve_reads_immediately_and_writes_after_failover(cluster):
     assert leader.resolves(after)
 
 
+def test_lost_entry_is_repeated_without_the_clients_that_have_left(cluster):
+    leader = cluster.leader()
+    follower = cluster.followers()[0]
+    clients = {
+        key: HTTPConnection(HOST, follower.http_port, timeout=30) for key in ("a", "b", "gone", "left")
+    }
+    for client in clients.values():
+        client.request("GET", "/healthz")
+        client.getresponse().read()
+    with (
+        follower.paused()
+    ):  # It reads the writes together, and forwards them to the dead leader as one entry.
+        leader.kill()
+        for key, client in clients.items():
+            client.request("PUT", f"/v1/kv/abandoned/{key}")
+    assert follower.request("GET", "/healthz").status in (200, 503)
+    for key in ("gone", "left"):
+        clients.pop(key).close()
+    for client in clients.values():
+        with closing(client):
+            assert client.getresponse().status == 200
+    statuses = [follower.read(f"abandoned/{key}", "consistent")[0] for key in ("a", "b", "gone", "left")]
+    assert statuses == [200, 200, 404, 404]
+    cluster.restore()
+
+
 def test_paused_leader_serves_no_stale_read(cluster):
     """A resumed leader still believes that it leads. Reads queued during the pause must be linearizable."""
     leader = cluster.leader()

@@ -1,7 +1,9 @@
 """Tests durability by shutting down a node's file system without flushing it, as in a power cut."""
 
+import base64
 import fcntl
 import os
+import secrets
 import struct
 import subprocess
 from functools import partial
@@ -75,6 +77,32 @@ def test_acknowledged_packets_survive_a_power_cut(disk):
             node.wait_ready()
             assert all(map(node.stored, acknowledged))
             assert node.resolves(acknowledged[-1])
+
+
+def test_acknowledged_keys_survive_a_power_cut(disk):
+    """The writers are concurrent, so that their writes can share a log entry."""
+    revisions = {}
+
+    def put():
+        key = secrets.token_hex(8)
+        answer = node.request("PUT", f"/v1/kv/{key}", key.encode())
+        if answer.status == 200:
+            revisions[key] = answer.json["revision"]
+
+    with running(disk.path, 1) as (node,):
+        for target in (50, 250, 600):
+            with in_background(*[put] * 16):
+                wait_until(lambda target=target: len(revisions) >= target, "keys are stored", 60)
+                disk.cut_power()
+                node.kill()
+            disk.unmount()
+            disk.mount()
+            node.start()
+            node.wait_ready()
+            for key, revision in revisions.items():
+                entry = node.request("GET", f"/v1/kv/{key}").json
+                assert (base64.b64decode(entry["value"]).decode(), entry["mod_revision"]) == (key, revision)
+    assert len(set(revisions.values())) == len(revisions)
 
 
 def test_renewals_survive_a_power_cut(disk):

@@ -1,5 +1,6 @@
 """DNS names of registered services, tested without a cluster."""
 
+import json
 from collections import Counter
 from ipaddress import ip_address
 from typing import Any
@@ -16,6 +17,7 @@ from aspen.limits import (
     SERVICE_CACHE_INSTANCES,
     SERVICE_INSTANCES,
 )
+from aspen.operations.registry import is_label
 from tests.support.dns.dns_servers import Pairs, Served, Worker, query_for
 from tests.support.dns.dns_zones import zone_from_text
 
@@ -73,6 +75,57 @@ def test_service_label_matches_exactly_and_is_not_taken_for_a_missing_name(serve
     replica.register(1)
     for label in (r"x\007service", r"\007service", r"web\003foo\007service", "i99.id.web.service"):
         assert served.ask(f"{label}.aspen.test.", "A").rcode() == dns.rcode.NXDOMAIN
+
+
+def add_instance(replica: Replica, path: str, port: int, *tags: str, passing: bool = True) -> None:
+    instance = {"addresses": [f"192.0.2.{port}"], "port": port, "tags": tags, "passing": passing}
+    replica.pairs[b"aspen/services/" + path.encode()] = json.dumps(instance).encode()
+    replica.now_s += 1
+
+
+def ports(served: Any, name: str) -> list[int] | None:
+    """Return the ports at a name below `service.aspen.test`, or None if it doesn't exist."""
+    reply = served.ask(f"{name}.service.aspen.test.", "SRV")
+    if reply.rcode() == dns.rcode.NXDOMAIN:
+        return None
+    return sorted(record.port for rrset in reply.answer for record in rrset)
+
+
+def test_a_protocol_selects_a_tag_that_some_instance_has(served, replica):
+    names = ("_sip._udp", "_sip._tcp", "_sip._blue", "_blue", "_sip._", "sip._udp")
+    add_instance(replica, "sip/a", 1)
+    assert [ports(served, name) for name in names] == [[1], [1], None, [], None, None]
+    add_instance(replica, "sip/b", 2, "udp", "blue")
+    assert [ports(served, name) for name in names[:3]] == [[2], [1, 2], [2]]
+    add_instance(replica, "sip/a", 1, "tcp")
+    add_instance(replica, "sip/b", 2, "udp", "blue", passing=False)
+    assert [ports(served, name) for name in names[:3]] == [[], [1], []]
+
+
+def test_a_tag_may_have_several_labels_but_is_never_a_wildcard(served, replica):
+    add_instance(replica, "my_db/a", 1, "v1.2", "Env=Prod", "*")
+    add_instance(replica, "my_db/b", 2)
+    names = ("My_DB", "V1.2.my_db", "2.my_db", "env=prod.my_db", "v1.my_db", "x.v1.2.my_db")
+    assert [ports(served, name) for name in names] == [[1, 2], [1], [], [1], None, None]
+
+
+def test_every_id_has_a_target_of_its_own_that_is_a_host_name(served, replica):
+    ids = ("web-1", "web:1", "web.1", "web_1", "_", "_task-" + 90 * "a" + "-1", "_task-" + 90 * "a" + "-2")
+    for port, instance_id in enumerate(ids, 1):
+        add_instance(replica, f"web/{instance_id}", port)
+    [rrset] = served.ask("web.service.aspen.test.", "SRV", tcp=True).answer
+    assert len(rrset) == len(ids)
+    for record in rrset:
+        assert is_label(record.target.labels[0].decode())
+        assert addresses(served, record.target.to_text()) == [f"192.0.2.{record.port}"]
+
+
+@pytest.mark.parametrize("origins", [("consul", "dc1.consul"), ("dc1.consul", "consul")])
+def test_a_datacenter_is_another_origin(replica, origins):
+    served = Served(store=replica, origins=origins)
+    replica.register(1)
+    for name, expected in (("consul", ["192.0.2.0"]), ("dc1.consul", ["192.0.2.0"]), ("dc2.consul", [])):
+        assert addresses(served, f"blue.web.service.{name}.") == expected
 
 
 @pytest.mark.parametrize("count", [2, 20])
@@ -184,9 +237,9 @@ def test_service_beyond_one_tcp_message_has_its_first_instances(served, replica)
 
 
 def test_malformed_keys_are_not_instances(served, replica):
-    names = ("web/a", "web/a/b", "web/" + "x" * 64, "web/A", "web/", "web", "Web/a", "web/\xe9")
+    names = ("web/a", "web/a/b", "web/" + "x" * 201, "web/A", "web/", "web", "Web/a", "web/\xe9")
     replica.pairs = {b"aspen/services/" + name.encode(): INSTANCE for name in names} | {WEB + b"b": b"{}"}
-    assert [each.name for each in replica.services.instances(b"web").passing] == ["a"]
+    assert [each.label for each in replica.services.instances(b"web").passing] == [b"a"]
     assert not replica.services.instances(b"Web").passing
     assert addresses(served, "web.service.aspen.test.") == ["192.0.2.7"]
 
@@ -201,7 +254,7 @@ def test_only_changed_instances_are_parsed_again(replica):
     assert replica.services.instances(b"web") is first, "the result is cached briefly"
     replica.now_s += 1
     second = replica.services.instances(b"web")
-    assert [each.name for each in second.passing] == [f"i{at:03}" for at in range(9) if at != 7]
+    assert [each.label for each in second.passing] == [b"i%03d" % at for at in range(9) if at != 7]
     assert {id(each) for each in second.passing} < {id(each) for each in first.passing}
 
 
@@ -212,7 +265,7 @@ def test_a_drained_instance_has_no_records(replica):
         replica.pairs |= {WEB + f"{name}/drained".encode(): b"" for name in drained}
         replica.now_s += 1
         passing = replica.services.instances(b"web").passing
-        assert [each.name for each in passing] == [name for name in names if name not in drained]
+        assert [each.label.decode() for each in passing] == [name for name in names if name not in drained]
 
 
 def test_instance_cache_is_bounded(replica):

@@ -23,7 +23,7 @@ import pytest
 import typer
 import yaml
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from tests.support.cli.documented import (
     PAGES,
     ROOT,

@@ -1,11 +1,12 @@
-"""Follows docs/tutorials/iroh.md on an isolated network, with Pebble in place of Let's Encrypt.
+"""Follows the Kubernetes steps of docs/tutorials/iroh.md, with Pebble in place of Let's Encrypt.
+
+tests/packaging/test_deb_relay.py follows those for machines.
 
 iroh's Python package can only use the reference's redirect. The nightly tier also builds an endpoint in Rust,
 which publishes and resolves by itself.
 """
 
 import json
-import re
 import shlex
 import shutil
 import sys
@@ -17,11 +18,10 @@ from aspen.base.z32 import encode_key
 from aspen.identity import Identity
 from tests.support import SUPPORT
 from tests.support.cli.documented import ROOT, blocks, blocks_for
-from tests.support.lab.machines import Machine, Running, add_ipv6, on_one_lan
-from tests.support.lab.public_dns import NODE_COMMAND, REGISTRY_ADDRESS, RESOLVER_ADDRESS, Registry
+from tests.support.lab.machines import Machine, Running, on_one_lan
+from tests.support.lab.public_dns import RESOLVER_ADDRESS, Registry, start_ca
 from tests.support.packaging.containers import IMAGE, fake_engines, kubernetes_objects, pod_container
 from tests.support.programs import needs
-from tests.support.tls.acme_cluster import make_bundle
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -32,7 +32,6 @@ pytestmark = [
 
 PAGE = "tutorials/iroh.md"
 URL = "https://dns.example.com"
-ADMIN_TOKEN = "5f0c1d7e9a3b48c6b2e4d8f1a7c3906e"
 
 
 def block_with(text: str) -> str:
@@ -41,8 +40,8 @@ def block_with(text: str) -> str:
 
 
 def with_redirect(settings: str) -> str:
-    """Add n0's domain to the origins, in TOML or YAML."""
-    return re.sub(r"origins( =|:) \[", r'\g<0>"dns.iroh.link.", ', settings)
+    """Add n0's domain to the origins."""
+    return settings.replace("origins: [", "origins: [dns.iroh.link, ")
 
 
 class Internet:
@@ -51,34 +50,11 @@ class Internet:
     def __init__(self, machines: list[Machine]) -> None:
         self.server, self.client, self.other_client, services = machines
         self._registry = Registry(services.host)
-        self.ca_settings = self._start_ca(services)
+        self.ca_settings = start_ca(services)
         for machine in machines:
             machine.host.set_resolver(RESOLVER_ADDRESS)
         trust = dict.fromkeys(("SSL_CERT_FILE", "CURL_CA_BUNDLE"), str(services.home / "root.pem"))
         self.client.environment = self.other_client.environment = trust
-
-    @staticmethod
-    def _start_ca(machine: Machine) -> dict[str, str]:
-        """Start Pebble, save its root certificate, and return the settings that make a node use it."""
-        bundle = make_bundle("localhost", REGISTRY_ADDRESS)
-        (machine.home / "pebble.pem").write_bytes(bundle.chain_pem)
-        (machine.home / "pebble.key").write_bytes(bundle.key_pem)
-        settings = {
-            "listenAddress": ":14000",
-            "managementListenAddress": ":15000",
-            "certificate": "pebble.pem",
-            "privateKey": "pebble.key",
-            "tlsPort": 443,
-        }
-        machine.write("pebble.json", json.dumps({"pebble": settings}))
-        command = f"pebble -config pebble.json -dnsserver {RESOLVER_ADDRESS}:53"
-        machine.start(command, until="", PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="0")
-        save_root = f"curl --fail --cacert pebble.pem https://{REGISTRY_ADDRESS}:15000/roots/0 >root.pem"
-        wait_until(lambda: machine.succeeds(save_root), "Pebble answers", 60, 0.2)
-        return {
-            "ASPEN_DNS_SERVER_HTTPS_CONFIG_ACME_DIRECTORY": f"https://{REGISTRY_ADDRESS}:14000/dir",
-            "ASPEN_DNS_SERVER_HTTPS_CONFIG_ACME_CA_FILE": str(machine.home / "pebble.pem"),
-        }
 
     def start_node(self, command: str, **variables: str) -> Running:
         node = self.server.start(command, "node_started", **variables)
@@ -87,9 +63,9 @@ class Internet:
         )
         return node
 
-    def delegate(self, *, ipv6: bool) -> None:
-        records = block_with(" NS ").splitlines()
-        self._registry.publish(*(record for record in records if ipv6 or " AAAA " not in record))
+    def delegate(self) -> None:
+        name_server, glue, *_other_machines = block_with(" NS ").splitlines()
+        self._registry.publish(name_server, glue)
         lookup = "dig dns.example.com +short"
         wait_until(lambda: self.client.run(lookup) == "192.0.2.1\n", "the domain resolves", 60, 0.2)
 
@@ -105,7 +81,6 @@ class Internet:
 @pytest.fixture
 def internet(tmp_path) -> Iterator[Internet]:
     with on_one_lan(tmp_path, 4) as machines:
-        add_ipv6(machines)
         yield Internet(machines)
 
 
@@ -137,28 +112,6 @@ with_each_endpoint = pytest.mark.parametrize(
         ),
     ],
 )
-
-
-@with_each_endpoint
-def test_relay_on_a_machine(request, internet, assert_endpoints_connect):
-    config, start, https_config, _check = blocks_for(request)[PAGE]
-    enable_service, create_zone = start.split("\n", 1)
-    assert enable_service == "systemctl enable --now aspen.service"
-    server = internet.server
-    server.environment = {"ASPEN_CLUSTER_SECRET": ADMIN_TOKEN[::-1], "ASPEN_ADMIN_TOKEN": ADMIN_TOKEN}
-    server.write("/etc/aspen/aspen.toml", config)
-    node = internet.start_node(NODE_COMMAND)
-    server.run(create_zone)
-    internet.delegate(ipv6=True)
-
-    server.write("/etc/aspen/aspen.toml", with_redirect(config).replace("init = true\n", "") + https_config)
-    node.stop()
-    internet.start_node(NODE_COMMAND, **internet.ca_settings)
-    internet.assert_serves_only_public_routes(ADMIN_TOKEN)
-    for family in ("-4", "-6"):
-        assert internet.client.succeeds(f"curl {family} -f {URL}/healthz")
-    assert internet.client.run("dig @2001:db8::1 dns.example.com AAAA +short") == "2001:db8::1\n"
-    assert_endpoints_connect(internet)
 
 
 def forward_ports(machine: Machine, service: dict, pod: dict) -> None:
@@ -195,7 +148,7 @@ def test_relay_on_kubernetes(request, tmp_path, internet, assert_endpoints_conne
     forward_ports(server, kubernetes_objects(state)["Service", "aspen-public"], pod)
     node = internet.start_node(entrypoint)
     server.run(create_zone.removeprefix("kubectl exec aspen-0 -- "))
-    internet.delegate(ipv6=False)
+    internet.delegate()
 
     server.write("certificate.yaml", certificate_values)
     deploy(upgrade)

@@ -44,6 +44,11 @@ class Service:
         command = f"{LOAD_SECRETS}exec {NODE_COMMAND}"
         self._process = self.machine.start(command, until="", **NO_WORKERS, **variables)
 
+    def edit_and_reload(self, script: str) -> None:
+        reloads = self._process.log().count("configuration_reloaded")
+        self.machine.run(script.replace("systemctl reload aspen", "kill -HUP $(cat /var/lib/aspen/node.pid)"))
+        wait_until(lambda: self._process.log().count("configuration_reloaded") > reloads, "a reload")
+
     def wait_ready(self) -> None:
         probe = "curl --fail 127.0.0.1:8080/readyz"
         try:
@@ -97,18 +102,14 @@ def test_limited_token_works_from_another_machine(request, production):
 
 @needs("dig")
 def test_secrets_are_rotated(request, production):
-    """Both rotations share their restarts, which take most of the time."""
     nodes, client = production
-    restart, *steps, check = blocks_for(request)["how-to/rotate-secrets.md"]
-    add_token, remove_token, add_secret, swap_secrets, remove_secret = steps
-    restart_service, wait_ready = restart.splitlines()
-    assert restart_service == "systemctl restart aspen.service"
+    replace_token, add_secret, swap_secrets, remove_secret, check = blocks_for(request)[
+        "how-to/rotate-secrets.md"
+    ]
 
     def on_each_node(script: str) -> None:
         for node in nodes:
-            node.machine.run(script)
-            node.restart()
-            node.machine.run(wait_ready)
+            node.edit_and_reload(script)
 
     def soa() -> str:
         return client.run("dig @192.0.2.1 +short example.com SOA")
@@ -120,15 +121,19 @@ def test_secrets_are_rotated(request, production):
     first.run("aspen record set --zone example.com aspen.example.com. NS ns1.example.com.")
     first.run("aspen zone secure example.com")
 
-    on_each_node(fill_placeholders(add_token + add_secret, new_token=NEW_TOKEN, new_secret=NEW_SECRET))
-    assert [read_zone(client, token) for token in tokens] == ["200", "200", "200"]
+    on_each_node(fill_placeholders(replace_token, new_token=NEW_TOKEN))
+    assert [read_zone(client, token) for token in tokens] == ["401", "200", "200"]
+
+    on_each_node(fill_placeholders(add_secret, new_secret=NEW_SECRET))
 
     # The leader stores the re-encrypted keys through a change of the zone, which raises its serial.
     old_soa = soa()
     on_each_node(swap_secrets)
     wait_until(lambda: soa() != old_soa, "the zone's keys are re-encrypted", 60, 0.2)
 
-    on_each_node(remove_token + remove_secret)
+    on_each_node(remove_secret)
+    first.restart()  # It can rejoin only if the others really use the new secret.
+    first.wait_ready()
     assert [read_zone(client, token) for token in tokens] == ["401", "200", "200"]
     secrets = first.run("sort /etc/aspen/aspen.env").split()
     assert secrets == [f"ASPEN_ADMIN_TOKEN={NEW_TOKEN}", f"ASPEN_CLUSTER_SECRET={NEW_SECRET}"]

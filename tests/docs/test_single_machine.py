@@ -159,7 +159,6 @@ def fake_consul(node: Machine) -> Running:
     return node.start(f"{OTHER_SERVERS} consul keys.json", "serving")
 
 
-@needs("jq")
 @pytest.mark.parametrize("start", [fake_consul, pytest.param(real_consul, marks=needs("consul"))])
 def test_keys_migrate_from_consul(request, node_machine, start):
     from_server, from_file = blocks_for(request)["how-to/migrate-consul-etcd.md"]
@@ -186,7 +185,7 @@ def test_write_with_a_revision_precondition(node_machine):
     assert node_machine.run("aspen kv get counted") == "two\n"
 
 
-@needs("etcd", "etcdctl", "jq")
+@needs("etcd", "etcdctl")
 def test_keys_migrate_from_etcd(request, node_machine):
     script = only_block(request)
     node_machine.start("etcd --data-dir /var/lib/etcd", "ready to serve client requests")

@@ -42,6 +42,7 @@ def test_documented_install(request, fresh_machine):
     output = machine.block(f"umask 077\n{install}", **environment)
     assert "Without compiled modules" in output
     assert "Aspen is installed in /usr/local/lib/aspen" in output
+    assert machine.block("stat -c %F /usr/local/bin/aspen") == "regular file"  # SELinux follows a link.
     program = "/usr/local/lib/aspen"
     assert machine.run("sh", "-c", f"ls {program}/lib/python*/site-packages/pip").returncode != 0
     for path in (SOURCES, f"{program}.new"):  # the build paths must not be embedded

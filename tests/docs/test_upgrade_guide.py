@@ -135,20 +135,19 @@ def test_upgrade_and_both_ways_back(request, site):
         systemctl start aspen {OTHERS}
     """)
     site.wait_for_voters(old=0)
+    site.wait_logged(f'"feature_level": ?{LEVEL}')
     site.run(check)
     site.run("aspen record set www.example.org TXT upgraded")
 
-    # The feature level is still that of the previous release, so all members can go back with their data.
+    # It is now too late to roll back.
     site.run(f"""
         systemctl stop aspen {OTHERS}
         rm -r {PROGRAM}
         mv /srv/old-program {PROGRAM}
-        systemctl start aspen {OTHERS}
+        systemctl start --no-block aspen
     """)
-    site.wait_for_voters(old=3)
-    site.wait_served("upgraded")
+    site.wait_logged(f"this cluster is at feature level {LEVEL}")
 
-    site.run(f"systemctl stop {OTHERS}")
     site.run(move_aside)  # The instances have their data below the same directory.
     site.run(restore)
     site.run(f"systemctl start {OTHERS}")

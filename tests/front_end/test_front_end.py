@@ -101,9 +101,6 @@ async def test_worker_keeps_a_connection_while_it_carries_valid_puts(nodes, monk
         await Connection.open(node.https_address)
     assert set(await asyncio.gather(*map(publish, range(200, 240)))) == {204}
 
-    node.node.http.router.try_fast_put = None  # The node also declines `PUT /{key}` if it uses the DHT.
-    assert await status_of(await connect_tls(node), new_key(104)) == 204
-
 
 async def test_closing_publishing_reaches_a_workers_open_connection(nodes):
     node = await start_with_workers(nodes)
@@ -116,15 +113,15 @@ async def test_closing_publishing_reaches_a_workers_open_connection(nodes):
 
 async def test_busy_proxy_is_delayed_only_for_new_clients(nodes):
     node = await start_with_workers(nodes, trusted_proxies=["127.0.0.1"])
-    router = node.node.http.router
-    try_fast_put = router.try_fast_put
+    route = node.node.http.router.find("/pkarr/key")[0].routes["PUT"]
+    handler = route._handler
     delayed = []
 
-    def record(request, *arguments):
-        delayed.append(request.expects_more)
-        return try_fast_put(request, *arguments)
+    def record(call, key):
+        delayed.append(call.request.expects_more)
+        return handler(call, key)
 
-    router.try_fast_put = record
+    route._handler = record
     count = FRONT_END_BUSY_PROXY_PUTS * len(workers_of(node).pids)
     connections = [await node.connect() for _ in range(count)]
     keys = itertools.count()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from aspen.errors import ConfigError
+from aspen.errors import ConfigError, HttpError
 from tests.support.http.http_fakes import Client, Connection, get
 from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
@@ -101,10 +101,10 @@ async def test_malformed_or_ambiguous_requests_get_400_and_close(empty_node):
         )
 
 
-async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(empty_node, monkeypatch):
+async def test_rfc9110_5_5_response_header_allows_tabs_but_not_line_breaks(empty_node):
     for value, status, sent in (("a\tb", 404, "a\tb"), ("a\r\nb: c", 500, None)):
-        monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _, v=value: {"X": v})
-        response = await empty_node.exchange(get(PATH))
+        empty_node.failure = HttpError(404, "not_found", "an error with a header", headers={"X": value})
+        response = await empty_node.exchange(get("/v1/kv/key"))
         assert (response.status, response.headers.get("x")) == (status, sent)
 
 

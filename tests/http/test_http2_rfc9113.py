@@ -12,6 +12,8 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from structlog.testing import capture_logs
 
+from aspen.errors import HttpError
+from aspen.http.server.exchange import Request
 from aspen.limits import (
     HTTP2_HEADER_BLOCK_BYTES,
     HTTP2_IDLE_FRAMES,
@@ -144,22 +146,40 @@ async def test_frames_may_be_split_anywhere(peer):
     assert (await peer.response(stream)).status == 200
 
 
-async def test_long_response_headers_use_continuation(peer, monkeypatch):
-    monkeypatch.setattr("aspen.pkarr.relay.routes.freshness_headers", lambda _: {"X": "y" * 20_000})
-    await peer.request(PATH, "PUT", PAYLOAD)
-    assert (await peer.request(PATH)).headers["x"] == "y" * 20_000
+async def test_long_response_headers_use_continuation(peer, https_node):
+    https_node.failure = HttpError(404, "not_found", "an error with a header", headers={"X": "y" * 20_000})
+    assert (await peer.request("/v1/kv/key", **OPERATOR)).headers["x"] == "y" * 20_000
 
 
-async def test_finished_request_is_freed_without_the_garbage_collector(peer):
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("HEAD", "/healthz"),
+        ("GET", "/healthz"),
+        ("PUT", "/v1/kv/key"),
+        ("GET", "/v1/kv/key"),
+        ("GET", "/v1/kv?prefix=key"),
+        ("PUT", PATH),
+        ("GET", PATH),
+        ("GET", "/dns-query?name=example.com"),
+    ],
+)
+async def test_finished_request_is_freed_without_the_garbage_collector(peer, method, path):
+    """In compiled code, a nested function is a reference cycle, which would keep the request's body."""
+
     def count_requests() -> int:
-        return sum(type(each) is web.BaseRequest for each in gc.get_objects())
+        return sum(type(each) in (Request, web.BaseRequest) for each in gc.get_objects())
 
+    body = [PAYLOAD] if method == "PUT" else []
+    headers = OPERATOR if path.startswith("/v1/") else {}
+    await peer.request("/v1/kv/key", "PUT", b"value", **OPERATOR)
+    await peer.request(PATH, "PUT", PAYLOAD)
     gc.collect()
     gc.disable()
     try:
         before = count_requests()
         for _ in range(5):
-            assert (await peer.request("/healthz")).status == 200
+            assert (await peer.request(path, method, *body, **headers)).status in (200, 204)
         await eventually(lambda: count_requests() <= before)
     finally:
         gc.enable()
@@ -323,6 +343,8 @@ def cancel_requests(peer, count: int) -> None:
 async def test_cancelled_request_starts_no_write(peer, https_node):
     https_node.held = asyncio.Event()
     cancelled = peer.put(b"gone", "/v1/kv/gone")
+    peer.flush()
+    await eventually(lambda: https_node.commands)  # Otherwise the two would share an entry.
     kept = peer.put(b"there")
     peer.flush()
     await eventually(lambda: len(https_node.commands) == 2)

@@ -1,12 +1,13 @@
 """Server-sent event streams, tested with key watches: ordering, heartbeats, limits and termination."""
 
 import asyncio
-from unittest.mock import Mock, PropertyMock
+from unittest.mock import DEFAULT, Mock, PropertyMock, patch
 
 import pytest
 import structlog
 
 from aspen.errors import CommandError, HttpError
+from aspen.http.server.sse import EventStream, encode_event
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.state.signed_packets import ALICE
@@ -58,6 +59,43 @@ async def test_head_has_no_stream_and_http_1_0_no_chunks(empty_node):
     start = await conn.reader.readuntil(b"}\n\n")
     await empty_node.stop()
     assert (start + await conn.reader.read()).endswith(b"\r\n\r\nretry: 1000\n\n" + FIRST_EVENT + b"\n\n")
+
+
+async def test_http_1_0_gets_later_events_without_chunks(empty_node):
+    conn = await empty_node.connect(b"GET /v1/watch HTTP/1.0\r\nHost: localhost\r\n\r\n")
+    await conn.reader.readuntil(b"}\n\n")
+    for revision in (1, 2):
+        await set_keys(empty_node, k=b"")
+        assert (await conn.reader.readuntil(b"}\n\n")).startswith(b"id: %d\nevent: changes\n" % revision)
+
+
+async def test_a_client_that_pauses_gets_no_queue_and_misses_nothing(nodes):
+    node = await nodes.start(KV_WATCH_RECENT=4)
+    slow, quick = await node.stream(), await node.stream()
+    slow.conn.writer.transport.pause_reading()
+    revisions = range(1, 401)
+    with patch.object(EventStream, "_write", autospec=True, side_effect=EventStream._write) as write:
+        for revision in revisions:
+            await set_keys(node, k=bytes(30_000))
+            assert (await quick.next_change()).id == revision
+    streams = {call.args[0] for call in write.call_args_list}
+    assert 0 < max(stream._exchange.transport.get_write_buffer_size() for stream in streams) < 2**20
+    slow.conn.writer.transport.resume_reading()
+    assert [(await slow.next_change()).id for _ in revisions] == list(revisions)
+    await set_keys(node, k=b"")
+    assert (await slow.next_change()).id == 401
+
+
+async def test_a_bug_in_one_delivery_aborts_only_that_stream(empty_node):
+    broken, healthy = await empty_node.stream("/v1/watch?keys_only=true"), await empty_node.stream()
+    assert [(await watch.event()).name for watch in (broken, healthy)] == ["progress"] * 2
+    with (
+        patch("aspen.kv.watches.encode_event", wraps=encode_event, side_effect=[ZeroDivisionError, DEFAULT]),
+        structlog.testing.capture_logs() as logs,
+    ):
+        await set_keys(empty_node, k=b"")
+        assert ((await healthy.event()).id, await broken.conn.reader.read()) == (1, b"")
+    assert "event_stream_failed" in [entry["event"] for entry in logs]
 
 
 async def test_idle_stream_gets_heartbeats(nodes):

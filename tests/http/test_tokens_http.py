@@ -37,27 +37,29 @@ async def test_limited_tokens_work_for_every_account_without_an_admin_token(empt
         assert (await other.get("/v1/peers", Authorization=authorization)).error == (403, "no_operator")
 
 
+async def test_log_entries_of_a_request_name_its_token(nodes):
+    node = await nodes.start(admin_token=ADMIN)
+    tokens = await create(node, "app"), ADMIN
+    names = []
+    node.node.proposer.when_readable = lambda _: names.append(
+        structlog.contextvars.get_contextvars().get("access")
+    )
+    for token in tokens:  # They share a connection.
+        assert (await node.get("/v1/kv?prefix=k", Authorization=f"Bearer {token}")).status == 200
+    assert names == ["app", None]
+
+
 async def test_request_is_aborted_when_its_token_expires(turn_clock, nodes):
     node = await nodes.start(admin_token=ADMIN, TOKEN_CHECK_S=0.02)
     short = await create(node, "short", 600)
     lasting = await create(node, "lasting")
-    propose = node.node.proposer.propose
     conns = []
-    token_names = []
-
-    async def record_access(command):
-        if getattr(command, "pairs", None):
-            # Log entries take this field from the same context.
-            token_names.append(structlog.contextvars.get_contextvars().get("access"))
-        return await propose(command)
-
     node.held = asyncio.Event()
-    node.node.proposer.propose = record_access
+    node.commands.clear()
     for token in (short, lasting, ADMIN):
         head = f"PUT /v1/kv/k HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n\r\n"
         conns.append(await node.connect(head.encode()))
-        await eventually(lambda: len(token_names) == len(conns))
-    assert token_names == ["short", "lasting", None]
+        await eventually(lambda: len(node.commands) == len(conns))
     async with asyncio.timeout(30):
         turn_clock(601, timers=False)
         assert await conns[0].wait_closed()

@@ -239,3 +239,51 @@ def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
             )
         finally:
             process.terminate()
+
+
+def test_definitions_are_reloaded_without_a_gap(single, single_node, register, tmp_path):
+    (directory := tmp_path / "consul.d").mkdir()
+
+    def define(*services: dict[str, object]) -> None:
+        services = [{"address": ONE, **service} for service in services]
+        (directory / "all.json").write_text(json.dumps({"node_name": "app", "services": services}))
+
+    def reload(says: str) -> None:
+        process.send_signal(signal.SIGHUP)
+
+        def has_reloaded() -> bool:
+            assert [answer(single_node, name) for name in ("same", "changed", "renamed")] == [[ONE]] * 3
+            return says in (tmp_path / "0.log").read_text() + str(listed("changed") + listed("renamed"))
+
+        wait_until(has_reloaded, f"the reload has led to {says}")
+
+    def listed(service: str) -> list[dict[str, object]]:
+        return single_node.request("GET", f"/v1/services/{service}").json["instances"]
+
+    same = {"name": "same"}
+    define(same, {"name": "changed", "port": 80}, {"name": "renamed"}, {"name": "removed"})
+    process = register(single, f"--file {directory}")
+    for name in ("same", "changed", "renamed", "removed"):
+        wait_served(single, name, ONE)
+    untouched = listed("same")
+
+    slow = {"args": ["sleep", "1"], "interval": "1m"}
+    renamed = {"name": "renamed", "id": "new", "check": slow}
+    define(same, {"name": "changed", "port": 81, "check": slow}, renamed)
+    reload("'port': 81")
+    wait_until(lambda: [each["id"] for each in listed("renamed")] == ["new-app"], "the old ID is gone")
+    wait_served(single, "removed")
+
+    define(same, {"name": "changed", "check": {"ttl": "1m"}}, renamed)
+    reload("its previous definition stays in use")
+    (directory / "all.json").write_text("{")
+    reload("nothing has changed")
+    assert listed("same") == untouched
+
+    process.end(signal.SIGUSR1)
+    define(same)
+    successor = register(single, f"--file {directory} --dns-ttl 7")
+    assert answer(single_node, "same") == [ONE]
+    assert successor.next_line() == {"service": "same", "id": "same-app", "passing": True, "output": ""}
+    successor.end()
+    assert listed("same") == []

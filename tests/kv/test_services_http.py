@@ -4,7 +4,9 @@ import asyncio
 import json
 import os
 import signal
+import socket
 import time
+from contextlib import asynccontextmanager
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -12,8 +14,10 @@ from typing import Any
 import pytest
 
 from aspen.client.calls import HttpResponse, KvCalls
-from aspen.client.services import ServiceInstance, Services, check_with_timeout, parse_check
-from aspen.errors import ClientNotFound, ClientUnavailable
+from aspen.client.instance_checks import CheckRunner, HealthCheck, Verdict
+from aspen.client.services import ServiceInstance, Services
+from aspen.errors import ClientNotFound, ClientUnavailable, InputError
+from aspen.http.permissions import validate_permissions
 from aspen.limits import KV_SCAN_MAX, SERVICE_INSTANCES
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.waiting import eventually
@@ -64,8 +68,14 @@ async def test_invalid_instances_are_rejected_or_omitted(empty_node):
         ("web/a", {"addresses": ["fe80::1%eth0"]}, "can't connect"),
         ("web/a", {"ports": 5}, "ports"),
         ("web/a", {"tags": ["id"]}, "is reserved"),
-        ("Web/a", {}, "service 'Web'"),
-        ("web/a_b", {}, "id 'a_b'"),
+        ("web/a", {"tags": ["ID"]}, "is reserved"),
+        ("web/a", {"tags": ["a\nb"]}, "printable"),
+        ("web/a", {"tags": ["a" * 2_049]}, "in total"),
+        ("_web/a", {}, "service '_web'"),
+        ("web.v1/a", {}, "service 'web.v1'"),
+        ("%E2%84%AAafka/a", {}, "letters, digits"),  # The Kelvin sign's lower case is k.
+        ("web/a%2Fdrained", {}, "id 'a/drained'"),
+        ("web/192.0.2.7", {}, "is an IP address"),
     ):
         refused = await empty_node.put(
             f"/v1/services/{path}", json.dumps(json.loads(INSTANCE) | fields).encode()
@@ -73,6 +83,20 @@ async def test_invalid_instances_are_rejected_or_omitted(empty_node):
         assert (refused.status, reason in refused.json["reason"]) == (400, True), reason
     await store(empty_node, {"web/a/b": INSTANCE, "web/c": INSTANCE, "web/d": b"not json", "web/e": b"{}"})
     assert await list_instances(empty_node) == ["c"]
+
+
+async def test_names_are_folded_and_tags_that_are_data_keep_their_case(empty_node):
+    body = {"addresses": ["192.0.2.7"], "tags": ["Blue", "blue", "V1.2", "urlprefix-/API"]}
+    registered = (await empty_node.send("PUT", "/v1/services/File_Server/Host.a:80", body)).json
+    assert (registered["service"], registered["id"]) == ("file_server", "host.a:80")
+    [listed] = (await empty_node.get("/v1/services/FILE_server?tag=URLprefix-/api")).json["instances"]
+    assert (listed["id"], listed["tags"]) == ("host.a:80", ["blue", "v1.2", "urlprefix-/API"])
+    assert (await empty_node.request("DELETE", "/v1/services/file_SERVER/HOST.A%3A80")).status == 200
+
+
+def test_a_token_prefix_in_the_registry_is_folded():
+    permissions = validate_permissions(["keys:Apache/"], ["keys:aspen/services/Apache/"], [])
+    assert (permissions.read, permissions.write) == (("keys:Apache/",), ("keys:aspen/services/apache/",))
 
 
 async def test_instances_beyond_the_limit_are_rejected(empty_node):
@@ -244,9 +268,24 @@ async def test_an_instance_expires_only_after_a_quorum_confirms_the_leader(nodes
     await eventually(lambda: node.node.kv.get(b"aspen/services/web/a") is None)
 
 
-async def cancel_this_task() -> None:
-    asyncio.current_task().cancel()
-    await asyncio.sleep(0)
+LOCAL = ServiceInstance(("127.0.0.1",))
+
+
+def bind(check, timeout_s: float = 60):
+    return CheckRunner().bind(HealthCheck(check), LOCAL, timeout_s)
+
+
+@asynccontextmanager
+async def keeping(cluster, checks, instance=LOCAL, **options):
+    """Keep an instance registered during the block, and yield the list of its states."""
+    states = []
+    task = asyncio.create_task(
+        Services(cluster).keep("web", "a", instance, checks, on_change=states.append, **options)
+    )
+    yield states
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):  # The 404 on deregistration must not mask this error.
+        await task
 
 
 class FakeCluster(KvCalls):
@@ -267,26 +306,81 @@ class FakeCluster(KvCalls):
         (1, 1, "+-+--+", "+-+--+"),
         (2, 3, "+-+--+-+++-", "++++-----++"),
         (3, 2, "-+-++", "----+"),
-        (2, 1, "+!+!!+", "++++-+"),
+        (2, 1, "+-+--+", "++++-+"),
     ],
 )
-async def test_instance_health_follows_the_check_thresholds(failures, successes, checked, in_dns):
-    results = iter(checked)
+def test_instance_health_follows_the_check_thresholds(failures, successes, checked, in_dns):
+    verdict = Verdict(failures, successes)
+    states = ""
+    for result in checked:
+        verdict.record(None if result == "+" else "down")
+        states += "+" if verdict.failure is None else "-"
+    assert states == in_dns
+
+
+async def test_all_checks_must_pass_and_the_failing_ones_are_named(tmp_path):
+    flag = tmp_path / "flag"
+
+    async def is_primary() -> bool:
+        return flag.exists()
+
+    with socket.create_server(("127.0.0.1", 0), backlog=1_000) as listener:
+        port = listener.getsockname()[1]
+        checks = [f"test -e {flag}", is_primary, "tcp", f"tcp:{port}", f"tcp://127.0.0.1:{port}"]
+        checks = [HealthCheck(check, timeout_ms=60_000) for check in checks]
+        async with keeping(
+            FakeCluster(), checks, ServiceInstance(("127.0.0.1",), port), ttl_ms=300
+        ) as states:
+            await eventually(lambda: states)
+            assert states[0].output == f"test -e {flag}: exit code 1; is_primary: the check returned False"
+            flag.touch()
+            await eventually(lambda: states[-1].passing)
+            listener.close()
+            await eventually(lambda: f"tcp:{port}: connection refused" in states[-1].output)
+
+
+async def test_a_slow_check_delays_neither_renewals_nor_other_checks():
     cluster = FakeCluster()
 
-    async def check() -> str | None:
-        result = next(results, None)
-        if result is None:
-            await cancel_this_task()
-        if result == "!":
-            raise ConnectionRefusedError("the database is restarting")
-        return {"+": None, "-": "down"}[result]
+    async def hangs() -> None:
+        if cluster.in_dns:
+            await asyncio.Event().wait()
 
-    counts = {"failures": failures, "successes": successes}
-    keeping = Services(cluster).keep("web", "a", ServiceInstance(("192.0.2.7",)), check, ttl_ms=3, **counts)
-    with pytest.raises(asyncio.CancelledError):  # The 404 on deregistration must not mask this error.
-        await asyncio.create_task(keeping)
-    assert cluster.in_dns == in_dns
+    checks = [HealthCheck(hangs, timeout_ms=600_000), lambda: len(cluster.in_dns) < 5]
+    async with keeping(cluster, checks, ttl_ms=30):
+        await eventually(lambda: cluster.in_dns.startswith("+++++") and cluster.in_dns.endswith("-"))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "tcp",
+        "tcp 80",
+        "tcp:",
+        "tcp:web",
+        "tcp:localhost:80",
+        "tcp://localhost",
+        "TCP:0",
+        "localhost:80",
+        ":80",
+        "80",
+        "localhost:80/health",
+        "http:/health",
+        "http//localhost",
+        " grpc://localhost:1",
+    ],
+)
+def test_a_mistyped_network_check_never_reaches_a_shell(text):
+    with pytest.raises(InputError):
+        bind(text)
+
+
+async def test_a_failure_does_not_reveal_the_password_in_a_url():
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{closed.getsockname()[1]}/"
+        assert await bind(f"http://me:secret@{place}")() == f"http://{place}: connection refused"
 
 
 @pytest.mark.parametrize(
@@ -306,7 +400,7 @@ async def test_every_outcome_of_a_check_is_a_result(outcome, output):
             raise outcome
         return outcome
 
-    assert await check_with_timeout(check, 60) == output
+    assert await bind(check)() == output
 
 
 @pytest.mark.parametrize("failures", [1, 2])
@@ -330,30 +424,23 @@ async def test_checks_that_fail_during_an_outage_are_discarded(failures):
     cluster = InterruptedCluster()
 
     async def check() -> str | None:
-        if len(cluster.in_dns) >= 3:
-            await cancel_this_task()
         return "network is unreachable" if cluster.is_down else None
 
-    instance = ServiceInstance(("192.0.2.7",))
-    keeping = Services(cluster).keep("web", "a", instance, check, ttl_ms=3, failures=failures, successes=3)
-    with pytest.raises(asyncio.CancelledError):
-        await asyncio.create_task(keeping)
-    assert cluster.in_dns == "+++"
+    async with keeping(cluster, check, ttl_ms=30, failures=failures, successes=3):
+        await eventually(lambda: len(cluster.in_dns) >= 3)
+    assert "-" not in cluster.in_dns
 
 
 @pytest.mark.parametrize("ends", ["exit 0", "sleep 60"])
 async def test_a_check_leaves_no_processes(tmp_path, ends):
-    check = parse_check(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", ServiceInstance(("192.0.2.7",)))
-    assert "no answer" in str(await check_with_timeout(check, 0.5))
+    assert "no answer" in await bind(f"sleep 60 & echo $! > {tmp_path}/pid; {ends}", 0.5)()
     command = Path("/proc", (tmp_path / "pid").read_text().strip(), "cmdline")
     await eventually(lambda: not command.exists() or not command.read_bytes())
 
 
 async def test_check_ends_even_if_a_detached_process_holds_its_output(tmp_path):
     pid_file = tmp_path / "pid"
-    check = parse_check(
-        f"setsid sh -c 'echo $$ > {pid_file}; exec sleep 600'; :", ServiceInstance(("192.0.2.7",))
-    )
+    check = bind(f"setsid sh -c 'echo $$ > {pid_file}; exec sleep 600'; :")
     checking = asyncio.ensure_future(check())
     await eventually(lambda: pid_file.exists() and pid_file.read_text())
     try:

@@ -1,12 +1,14 @@
 """Key watches deliver every change once and in order, across resumption, compaction and failover."""
 
 import asyncio
+from base64 import b64decode
 from collections.abc import AsyncIterator
 
 import pytest
 
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable
+from aspen.limits import KV_WATCH_INDEX_BYTES
 from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys
@@ -75,7 +77,7 @@ async def test_watch_from_a_future_revision_is_rejected(empty_node, client):
     async def caught_up(_consistency) -> None:
         await write(empty_node, *range(2, 5))
 
-    empty_node.node.proposer.barrier = caught_up
+    empty_node.node.proposer.when_readable = caught_up
     assert (await take(client.kv_watch(start=4), 1))[0].revision == 4
 
 
@@ -99,6 +101,40 @@ async def test_each_watcher_sees_only_its_prefix(empty_node, client):
             b"%d" % n for n in range(number % 4, 100, 4)
         ]
         assert all(len(batch.changes) == 1 for batch in received)
+
+
+async def test_overlapping_ranges_each_get_their_part_of_a_revision(empty_node):
+    long = "x" * (KV_WATCH_INDEX_BYTES + 1)
+    keys = ["a", "a/1", "a/2", "a0", "b", long + "1", long + "2"]
+    expected = {
+        "prefix=": keys,
+        "key=a": ["a"],
+        "prefix=a": keys[:4],
+        "prefix=a/": ["a/1", "a/2"],
+        "key=a/2": ["a/2"],
+        "start=a/2&end=b": ["a/2", "a0"],
+        "start=b": keys[4:],
+        "end=a/1": ["a"],
+        f"key={long}2": [long + "2"],
+    }
+    watches = {
+        (query, keys_only): await empty_node.stream(f"/v1/watch?{query}&keys_only={keys_only}")
+        for query in expected
+        for keys_only in ("true", "false")
+    }
+    await (
+        await empty_node.stream("/v1/watch?key=a")
+    ).close()  # The index keeps the other watches of the key.
+    for revision in (1, 2):
+        await set_keys(empty_node, **dict.fromkeys(reversed(keys), b"v"))
+        for (query, keys_only), watch in watches.items():
+            event = await watch.next_change()
+            changes = event.data["changes"]
+            assert (event.id, [b64decode(each["key"]).decode() for each in changes]) == (
+                revision,
+                expected[query],
+            )
+            assert {"value" in each for each in changes} == {keys_only == "false"}
 
 
 async def test_watch_fails_over_to_another_node(nodes):

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from aspen.base.eventual import resolve
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.cache.responder import Responder
@@ -76,7 +77,7 @@ class FakePacketSource:
         if transport == "datagram":
             return await DhtAnswers(self.responder, DnsSettings(), lambda: None, None).datagram(query, client)
         answers = MessageAnswers(self.responder, Padding.IF_REQUESTED, defer=self.deferred())
-        return await answers.answer_with_wait(query, b"", client)
+        return await resolve(answers.answer_with_wait(query, b"", client))
 
     def read_without_waiting(self, key, due=None):
         """Return the key's answers without blocking, or WAIT.

@@ -4,7 +4,7 @@ from types import SimpleNamespace as Part
 
 from aspen.cluster.currency import Currency
 from aspen.nameserver.udp import WorkerHeartbeats
-from aspen.node import clock, dns, health, status, tls
+from aspen.node import acme, clock, dns, health, status
 from aspen.node.zones import check_signatures
 from aspen.raft.core.messages import ConfState
 from aspen.state.zones.tables import Presigned
@@ -43,7 +43,7 @@ def verdict(name: str, **facts) -> str:
         ),
         "disk": lambda: health.check_disk(None, driver),
         "store_size": lambda: health.check_map(fact("store")),
-        "certificate": lambda: tls.check_certificate(Part(bundle=bundle), NOW_S),
+        "certificate": lambda: acme.check_certificate(bundle, NOW_S),
         "signatures": lambda: check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
         "clock": lambda: clock.check_clock(fact("ahead_ms")),
     }[name]()

@@ -9,6 +9,7 @@ from structlog.testing import capture_logs
 from aspen import limits
 from aspen.client import NodeClient
 from aspen.errors import ClientError
+from aspen.identity import Identity
 from tests.notifications.pair import running_pair
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
@@ -101,6 +102,17 @@ async def test_incident_outlasts_a_leader_and_a_failing_destination(tmp_path, we
 
         await second.shutdown()
         await eventually(lambda: any("quorum" in each["message"] for each in webhook.messages))
+
+
+async def test_two_voters_are_announced_only_once_the_cluster_has_lost_a_member(tmp_path, webhook):
+    async with running_pair(tmp_path) as (first, _second, observed), NodeClient(url_of(first)) as client:
+        await client.notification_add(webhook.url)
+        assert "voters_missing" in await problem_codes(first)
+        await observed.polls(2 * limits.NOTIFICATION_LASTING_MS // limits.NOTIFICATION_POLL_MS)
+        assert not webhook.messages
+        await first.control.add_learner(3, Identity.generate().endpoint_id, ())
+        await first.control.remove(3)
+        await eventually(lambda: any("too few voters" in each["message"] for each in webhook.messages))
 
 
 async def test_url_needs_the_cluster_secret_and_survives_its_rotation(tmp_path, webhook):

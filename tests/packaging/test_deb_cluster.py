@@ -294,14 +294,15 @@ def test_queries_guide(site):
     site.assert_serves_everything()
 
 
-def test_backup_guide(site):
+def test_backup_guide(request, site):
+    (restore,) = blocks_for(request)["how-to/backup.md"]
     shell(site.first, block_with("backup.md", "aspen cluster backup aspen.backup"))
     for node in site.nodes:
         shell(node, "systemctl start aspen-backup.service && cp /var/backups/aspen/*.backup aspen.backup")
     shell(site.first, "aspen zone delete example.com && aspen config unset forward_for resolvers")
     for node in site.nodes:
         shell(node, block_with("backup.md", "mktemp"))
-    shell(site.first, block_with("backup.md", "aspen cluster restore"))
+    shell(site.first, restore)
     for node in site.nodes[1:]:
         add_member(site, node)
     site.assert_serves_everything()

@@ -141,8 +141,9 @@ def test_three_commands_make_a_cluster(lab, boot, network):
     assert (replacement["voters"], replacement["token"]) == (3, first["token"])
 
 
-@pytest.mark.parametrize("joins", [False, True], ids=["first", "joining"])
-def test_a_second_run_completes_a_killed_one(lab, boot, joins):
+@pytest.mark.parametrize("role", ["first", "joining", "restoring"])
+def test_a_second_run_completes_a_killed_one(lab, boot, role):
+    joins = role == "joining"
     host, other, *_ = lan(lab)
     server = boot(host)
     options = f"--origin {ORIGIN}"
@@ -150,6 +151,11 @@ def test_a_second_run_completes_a_killed_one(lab, boot, joins):
         issuer = boot(other)
         options = f"--join {set_up(issuer, options)['ticket']}"
     server.block("cp -a /etc/aspen /root/supplied")
+    if role == "restoring":
+        set_up(server, options)
+        server.block("aspen cluster backup /root/aspen.backup; cp -a /etc/aspen/aspen.env /root/supplied")
+        server.block(WIPE)
+        options = "--restore /root/aspen.backup"
     for step in count(1):
         python = ["/usr/lib/aspen/bin/python", "-IBc", KILLED_AT_STEP, str(step)]
         killed = server.run(*python, "setup", *options.split(), timeout_s=200)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from typer.testing import CliRunner
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import format_message

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 from typer.testing import CliRunner
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtClient

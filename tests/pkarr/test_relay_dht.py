@@ -102,7 +102,7 @@ async def test_stored_node_count_reflects_this_put(dht, client):
     assert await count(client, later(1)) == (204, "0")
 
 
-@pytest.mark.parametrize("headers", [{}, {"If_None_Match": "*"}], ids=["fast path", "handler"])
+@pytest.mark.parametrize("headers", [{}, {"If_None_Match": "*"}], ids=["plain", "conditional"])
 async def test_count_is_zero_without_a_dht(start, headers):
     client = await start()
     assert await count(client, PAYLOAD, **headers) == (204, "0")

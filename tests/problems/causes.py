@@ -13,20 +13,24 @@ from unittest.mock import patch
 
 import dns.message
 import dns.query
+from msgspec.structs import replace
 from structlog.contextvars import get_contextvars
 
 from aspen.cluster.currency import Currency
 from aspen.cluster.damage import ReplicaDamage
 from aspen.config.shared import with_values
 from aspen.dns.resolvers import Outcome
-from aspen.node import aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, tls, zones
+from aspen.node import acme, aliases, checks, clock, front_end, health, leader_tasks, pkarr, status, zones
 from aspen.node.connectivity import Connectivity, SoleRelay
 from aspen.node.dns import check_workers
 from aspen.node.replication import Replication
+from aspen.problems import codes
 from aspen.problems.backups import BACKUPS_FILE, record_backup
 from aspen.problems.repairs import REPAIRS_FILE, record_repair
 from aspen.state.overdue_work import OverdueItem, OverdueWork
 from aspen.state.store.scan import Damage
+from aspen.tls.order_conditions import Conditions, NameAddresses
+from aspen.tls.order_selection import CertificateRequest
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.destinations import store_destination
 from tests.support.waiting import wait_until
@@ -87,13 +91,32 @@ def _repeated_repairs(scene):
         (data_dir / REPAIRS_FILE).unlink()
 
 
+def _refusals(code, scene):
+    """`tests/pkarr/test_refusals.py` has the real causes."""
+    relay = next(part for part in scene.victim.parts.all if isinstance(part, pkarr.Pkarr))
+    series = Fake(code=code, address="192.0.2.1", is_sustained=lambda _: True)
+    return patch.object(relay._refusals, "_series", {(code.name, None): series})
+
+
 def _workers(*stuck):
     return _reading(check_workers, Fake(stuck_workers=lambda _: stuck, worker_count=2), True, 0)
 
 
 def _certificate(days_left):
     bundle = Fake(not_before_s=-90 * DAY_S, not_after_s=days_left * DAY_S)
-    return _reading(tls.check_certificate, Fake(bundle=bundle), 0)
+    return _reading(acme.check_certificate, bundle, 0)
+
+
+def _acme_of(scene):
+    return next(part for part in scene.victim.parts.all if isinstance(part, acme.Acme))
+
+
+def _https_differs(scene):
+    part = _acme_of(scene)
+    processes = part._processes()
+    request = CertificateRequest("https://ca.test", ("a.test",), None)
+    processes[3] = replace(processes[3], certificate=request)
+    return patch.multiple(part, _processes=lambda: processes, _requests=list)
 
 
 def _signatures(days_left=30, without_keys=(), not_renewed=0):
@@ -227,7 +250,14 @@ def _other_origin(scene):
 _LEADERLESS = Fake(
     removed=False, roster=Fake(members=[1]), driver=Fake(leader_id=0, leaders=Fake(without_ms=0))
 )
-_ACME = Fake(certificates=None, node=Fake(now_s=time.time), _acme_problems=lambda: ["the last order failed"])
+_ACME = Fake(
+    _first_to_expire=lambda: None,
+    node=Fake(now_s=time.time),
+    _order_problems=lambda: ["the last order failed"],
+)
+_UNDELEGATED = Conditions(
+    addresses=(NameAddresses("a.test", frozenset({"192.0.2.1"}), None, None, ("a.test. NS ns1.a.test.",)),)
+)
 _OVERDUE = OverdueWork({"signing": 1}, (OverdueItem("signing", "example.test.", "the key is missing"),))
 
 CAUSES = {
@@ -269,7 +299,10 @@ CAUSES = {
     "clocks_disagree": _reading(clock.check_clock, 0, 60_000),
     "certificate_expired": _certificate(-1),
     "certificate_expiring": _certificate(1),
-    "acme_failing": _reading(tls.Tls.checks, _ACME),
+    "acme_failing": _reading(acme.Acme.checks, _ACME),
+    "delegation_missing": lambda scene: patch.object(_acme_of(scene), "_findings", lambda: _UNDELEGATED),
+    "https_incomplete": lambda scene: patch.object(_acme_of(scene)._port, "error", "the port is in use"),
+    "https_differs": _https_differs,
     "resolvers_down": partial(_resolvers, 2),
     "resolver_failing": partial(_resolvers, 1),
     "forward_rule_down": _dead_rule,
@@ -282,6 +315,11 @@ CAUSES = {
         pkarr.check_dht, Fake(state=pkarr.DhtState.UNREACHABLE, failure="silence"), 0
     ),
     "dht_slow": _reading(pkarr.check_dht, Fake(state=pkarr.DhtState.CONNECTED), DAY_S),
+    "proxy_untrusted": partial(_refusals, codes.PROXY_UNTRUSTED),
+    "publishers_limited": partial(_refusals, codes.PUBLISHERS_LIMITED),
+    "publishing_overloaded": partial(_refusals, codes.PUBLISHING_OVERLOADED),
+    "packet_store_full": partial(_refusals, codes.PACKET_STORE_FULL),
+    "publishers_locked_out": partial(_refusals, codes.PUBLISHERS_LOCKED_OUT),
     "zone_expired": _secondary(expired=True),
     "zone_not_transferred": _secondary(expired=True, is_new=True),
     "zone_refresh_failing": _secondary(expired=False),

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from typer.main import get_command
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from tests.support import REPOSITORY
 
 NAMES = Path(__file__).with_name("names.txt")

@@ -84,8 +84,10 @@ for number in range(60):
         txn.put(b"%d" % (number % 7), b"%d" % number * 2_000, db=store.tables["settings"])
 """
 COMPACT = """
-from aspen.cli.main import app
-app(["node", "compact", "--data-dir", str(data_dir)])
+import sys
+from aspen.cli.main import main
+sys.argv = ["aspen", "node", "compact", "--data-dir", str(data_dir)]
+main()
 """
 CRASH_IN_MIGRATION = """
 from aspen.raft.node import storage

@@ -10,7 +10,7 @@ import pytest
 
 from aspen.errors import InvariantViolation, StorageError, StorageFull
 from aspen.identity import Identity
-from aspen.limits import LMDB_READERS, LMDB_READERS_BYTES
+from aspen.limits import LMDB_IDLE_READS, LMDB_READERS, LMDB_READERS_BYTES
 from aspen.state.store.environment import DataDirectoryLock, Store
 from aspen.state.store.status_page import GENERATION, StatusPage
 from tests.support.state.state_member import Member
@@ -209,3 +209,21 @@ def test_an_idle_store_is_read_without_changing_the_lock_file_and_never_stale(tm
             old_version = earlier.id()
         store.sync()
         assert str(old_version) not in [line.split()[-1] for line in store.environment.readers().splitlines()]
+
+
+def test_a_store_that_is_read_often_lends_no_transactions(tmp_path):
+    with opened(tmp_path) as store:
+
+        def is_lent():
+            with store.read() as txn:
+                return not isinstance(txn, lmdb.Transaction)
+
+        for _ in range(2):
+            store.idle_reads.tick()
+        assert all(is_lent() for _ in range(LMDB_IDLE_READS))
+        store.read().abort()
+        assert not is_lent()
+        store.idle_reads.tick()
+        assert not is_lent()
+        store.idle_reads.tick()
+        assert is_lent()

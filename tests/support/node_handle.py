@@ -13,9 +13,11 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from aspen.api import ZoneClient
+from aspen.base.eventual import Promise, resolve, then
 from aspen.node import Node
 from aspen.state.commands import validate_command
 from aspen.state.packets.commands import PacketsFrom
+from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ZoneAttributed
 from aspen.telemetry.tracing import CURRENT
 from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, get
@@ -73,8 +75,9 @@ class NodeHandle(Client):
         """If set, this is called with each command instead of `propose`."""
         self.propose = node.proposer.propose
         """Proposes a command past the hooks, as a client of another member would."""
-        self.barrier = AsyncMock(wraps=node.proposer.barrier)
-        """Every barrier goes through this mock, whether it is watched or not."""
+        self._when_readable = node.proposer.when_readable
+        self.barrier = AsyncMock(wraps=self._real_barrier)
+        """Every barrier of a coroutine goes through this mock, whether it is watched or not."""
 
         self._watches = watches
         self._loop = asyncio.get_running_loop()
@@ -82,6 +85,7 @@ class NodeHandle(Client):
         node.proposer.propose = self._on_propose
         node.proposer.submit = self._on_submit
         node.proposer.barrier = self._on_barrier
+        node.proposer.when_readable = self._on_when_readable
 
     @property
     def dns_address(self) -> tuple[str, int]:
@@ -152,20 +156,26 @@ class NodeHandle(Client):
     async def _on_propose(self, command: Any) -> Any:
         return await (self._propose_watched if self._watches(command) else self.propose)(command)
 
-    def _on_submit(self, command: Any, trace: Any, then: Callable[[Any], None]) -> None:
+    def _on_submit(self, command: Any, trace: Any) -> Promise[Any]:
         """Only requests use `submit`, so its commands are always watched."""
         if self.held or self.failure or self.instead or self.concurrent_writes:
-            task = asyncio.create_task(self._propose_watched(command))
-            task.add_done_callback(lambda _: task.cancelled() or then(task.exception() or task.result()))
-            return
+            outcome: Promise[Any] = Promise()
+            task = asyncio.create_task(self._submit_watched(command, trace))
+            task.add_done_callback(
+                lambda _: task.cancelled() or outcome.set_result(task.exception() or task.result())
+            )
+            return outcome
 
-        def on_result(result: Any) -> None:
-            if not isinstance(result, BaseException):
-                self.applied.append(unwrapped(command))
-            then(result)
+        def on_result(result: Any) -> Any:
+            self.applied.append(unwrapped(command))
+            return result
 
         self.commands.append(unwrapped(command))
-        self._submit(command, trace, on_result)
+        return then(self._submit(command, trace), on_result)
+
+    async def _submit_watched(self, command: Any, trace: Any) -> Any:
+        CURRENT.set(trace)
+        return await self._propose_watched(command)
 
     async def _propose_watched(self, command: Any) -> Any:
         validate_command(command)
@@ -177,7 +187,21 @@ class NodeHandle(Client):
         self.applied.append(unwrapped(command))
         return result
 
+    async def _real_barrier(self, consistency: Any) -> None:
+        await resolve(self._when_readable(consistency))
+
+    def _on_when_readable(self, consistency: Any) -> Any:
+        """Only requests use `when_readable`, so its barriers are always watched."""
+        if consistency is Consistency.STALE:
+            return self._when_readable(consistency)
+        if self.failure or self.concurrent_writes:
+            return self._on_barrier(consistency)
+        return then(self._when_readable(consistency), lambda _: self.barriers.append(consistency))
+
     async def _on_barrier(self, consistency: Any) -> None:
+        if consistency is Consistency.STALE:  # This isn't a barrier at all.
+            await self._real_barrier(consistency)
+            return
         await self.barrier(consistency)
         if self._watches(consistency):
             self.barriers.append(consistency)

@@ -202,7 +202,7 @@ tests:
       - {series: 'aspen_dns_response_seconds_bucket{job="aspen", instance="a", transport="tcp", le="0.25"}', values: "0+15x240"}
       - {series: 'aspen_dns_response_seconds_bucket{job="aspen", instance="a", transport="tcp", le="+Inf"}', values: "0+15x240"}
       - {series: 'aspen_dns_worker_restarts_total{job="aspen", instance="a"}', values: "0+0.1x240"}
-      - {series: 'aspen_pkarr_rate_limited_total{job="aspen", instance="a", limit="put_in_all"}', values: "0+300x240"}
+      - {series: 'aspen_pkarr_rate_limited_total{job="aspen", instance="a", limit="get_per_address"}', values: "0+300x240"}
       - {series: 'aspen_dns_udp_limited_total{job="aspen", instance="a"}', values: "0+3000x240"}
       - {series: 'aspen_raft_fsync_seconds_bucket{job="aspen", instance="a", le="0.25"}', values: "0x240"}
       - {series: 'aspen_raft_fsync_seconds_bucket{job="aspen", instance="a", le="0.5"}', values: "0+15x240"}

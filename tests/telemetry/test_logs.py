@@ -6,10 +6,11 @@ import logging
 from pathlib import Path
 from urllib.parse import quote
 
+import hpack
 import pytest
 import structlog
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.config import SECRET_SETTINGS
 
 pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
@@ -49,6 +50,12 @@ def test_json_format_includes_standard_library_logs(logged_as, events):
     assert (own["event"], own["node_id"], own["level"]) == ("node_started", 3, "info")
     assert (own["logger"], own["timestamp"][-1]) == ("aspen.node", "Z")
     assert (other["event"], other["logger"], other["token"]) == ("it broke", "aiohttp.server", REDACTED)
+
+
+def test_http2_headers_are_not_logged_even_at_the_debug_level(logged_as, events):
+    logged_as(log_level="debug")
+    hpack.Decoder().decode(hpack.Encoder().encode({":path": "/pkarr/fleet.secret/key"}))
+    assert events() == []
 
 
 def test_console_format_respects_the_log_level(logged_as, capsys):

@@ -1,6 +1,7 @@
 """Request IDs, the rate limit on tracing, and the logging of slow requests."""
 
 import asyncio
+import re
 import time
 
 import pytest
@@ -8,20 +9,21 @@ import structlog
 
 from aspen.limits import TRACES_BURST, TRACES_PER_S
 from aspen.raft.core.ports import ApplyJob
-from aspen.telemetry.tracing import RequestIds, Trace
+from aspen.telemetry.tracing import Trace
 from tests.support.http.http_fakes import Client, get, turns_until
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
 
 
-def test_only_well_formed_request_ids_are_accepted():
-    ids = RequestIds("p")
-    assert ids.assign("a.B-9:/x=") == ("a.B-9:/x=", True)
-    for other in (None, "", "a b", "a\r\nX: y", "é", "x" * 65):
-        request_id, is_from_client = ids.assign(other)
-        assert (request_id[:2], is_from_client) == ("p-", False)
-    assert len({ids.assign(None)[0] for _ in range(100)}) == 100
+async def test_only_well_formed_request_ids_are_accepted(empty_node):
+    async def assigned(sent: str) -> str:
+        return (await empty_node.exchange(get("/", f"X-Request-Id: {sent}\r\n"))).headers["x-request-id"]
+
+    assert await assigned("a.B-9:/x=") == "a.B-9:/x="
+    generated = {await assigned(other) for other in ("", "a b", "a\tb", "é", "x" * 65)}
+    assert len(generated) == 5
+    assert all(re.fullmatch("[0-9a-f]{8}-[0-9a-f]+", each) for each in generated)
 
 
 async def test_client_requested_tracing_is_rate_limited(empty_node):
@@ -51,7 +53,10 @@ async def test_slow_operations_are_logged_within_bounds(turn_clock, nodes, slow_
     async def run_slow_puts(seconds: float, count: int) -> None:
         node.held = asyncio.Event()
         before = len(node.commands)
-        puts = [asyncio.create_task(Client(node.address).put("/v1/kv/x", b"")) for _ in range(count)]
+        # A write with a TTL has a log entry of its own.
+        puts = [
+            asyncio.create_task(Client(node.address).put("/v1/kv/x?ttl_ms=60000", b"")) for _ in range(count)
+        ]
         await turns_until(lambda: len(node.commands) == before + count)
         turn_clock(seconds)
         node.held.set()

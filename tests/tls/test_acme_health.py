@@ -60,10 +60,10 @@ async def test_uncovered_name_degrades_health(tmp_path, absent_ca):
 @pytest.mark.parametrize("challenge", ["tls-alpn-01", "dns-01"])
 async def test_order_waits_for_the_zone(tmp_path, absent_ca, challenge):
     zone_file = tmp_path / "zone"
-    zone_file.write_text("@ 60 SOA @ admin 1 7200 900 604800 60\n@ 60 NS @\n@ 60 A 192.0.2.1\n")
+    zone_file.write_text("@ 60 SOA @ admin 1 7200 900 604800 60\n@ 60 NS www\nwww 60 A 192.0.2.1\n")
     settings = {"origins": ["a.example"], "acme_challenge": challenge}
     with capture_logs() as logs:
-        async with node_for(tmp_path / "node", absent_ca, "a.example", **settings) as node:
+        async with node_for(tmp_path / "node", absent_ca, "www.a.example", **settings) as node:
             await eventually(lambda: any(line["event"] == "acme_order_postponed" for line in logs))
             assert not any(line["event"] == "acme_order_started" for line in logs)
             await asyncio.to_thread(aspen, "zone", "import", "a.example", zone_file, "--addr", url_of(node))

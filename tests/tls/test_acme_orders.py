@@ -14,6 +14,7 @@ from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
 from aspen.limits import (
+    ACME_CACHED_DENIAL_MS,
     ACME_EARLY_RETRY_MAX_MS,
     ACME_POSTPONE_MS,
     ACME_RESUMPTIONS,
@@ -416,6 +417,23 @@ async def test_new_address_ends_the_backoff_but_not_a_rate_limit(authority, refu
         await leader.run(now_ms(), 0)
         await leader.run(now_ms(), 0)
         assert leader.orders == 1 + min(changes, retries)
+
+
+async def test_order_waits_briefly_for_a_cached_denial_whose_end_allows_a_retry(turn_clock, authority):
+    authority.limit = (403, "unauthorized", {})
+    cluster = Cluster()
+    leader = acme_task(cluster, authority, "a.example")
+    address = "203.0.10.1"
+    for wait_ms, resolved, orders in (
+        (0, "", 0),
+        (ACME_CACHED_DENIAL_MS, "", 1),
+        (0, "", 1),
+        (0, address, 2),
+    ):
+        turn_clock(wait_ms / 1_000)
+        cluster.conditions = conditions(address, resolved, traced=address)
+        await leader.run(now_ms(), 0)
+        assert leader.orders == orders
 
 
 async def test_early_retries_never_run_out(turn_clock, authority):

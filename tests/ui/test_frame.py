@@ -78,7 +78,6 @@ def test_membership_changes(browser, tmp_path, request):
 
         lost = three.leader()
         own_name, lost_name = f"db-{own.node_id}", f"db-{lost.node_id}"
-        zone(own, "served.example", ("@", "NS", f"{lost_name}.example."))
         shows(page, "1 more failure can be tolerated.")
         expect(link(page, lost_name)).to_have_attribute("href", f"{lost.addr}/ui/#/cluster")
         assert {row[4] for row in cells(page, "Members")} == {own.status()["version"]}
@@ -103,12 +102,17 @@ def test_membership_changes(browser, tmp_path, request):
         link(page.locator("[data-code=member_unreachable]"), "Open members").click()
         choose(page, f"Actions for {lost_name}", "Remove")
         expect(page.locator(".compare td")).to_have_text(["3 (1 unreachable)", "2", "0", "0"])
-        shows(page, f"1 zone still lists {lost_name} as a name server")
         look_twice("remove")
+        # These members share one address, so nothing really points to the removed one.
+        left = {"references": [{"kind": "record", "address": "192.0.2.3", "text": "ns still has 192.0.2.3"}]}
+        page.route("**/v1/cluster/remove", lambda route: route.fulfill(json=route.fetch().json() | left))
         with page.expect_request("**/v1/cluster/remove") as removal:
             button(page, f"Remove {lost_name}").click()
         # Without `force`, a healthy member could not be removed while another one is down.
         assert removal.value.post_data_json == {"node_id": lost.node_id, "force": True}
+        shows(page, "ns still has 192.0.2.3")
+        expect(link(page.locator("dialog"), "Show")).to_have_attribute("href", "#/search?q=192.0.2.3")
+        button(page.locator("dialog"), "Close").click()
         expect(rows(page, "Members")).to_have_count(2)
         assert lost.node_id not in own.roles()
 

@@ -291,6 +291,11 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     enter(page.get_by_label("Secret"), secret := secrets.token_hex())
     shows(page, f"supplied-{own}.{secret}")
     press(page, "Done")
+    press(page, "New token…")
+    page.get_by_label("Write pkarr relay URL").check()
+    enter(page.get_by_label("Name", exact=True), f"fleet-{own}")
+    shows(page, f"https://NAME/pkarr/fleet-{own}.")
+    press(page, "Done")
     press(page, "New TSIG key…")
     page.keyboard.type(f"{own}.key\n")
     assert len(base64.b64decode(page.locator("dialog code").inner_text())) == 32

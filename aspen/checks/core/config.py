@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -13,13 +14,11 @@ import msgspec
 
 from aspen import limits
 from aspen.errors import InputError
+from aspen.operations.check_grammar import NETWORK_FORMS, ParsedCheck, parse_check
 from aspen.operations.checks import CheckConfig
 
-_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_TCP_CHECK: Final = re.compile(r"tcp:([0-9]{1,5})")
 _VISIBLE_ASCII: Final = re.compile(r"[!-~]+")
 _HOST: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f:.]+")
-_PORTS: Final = range(1, 65_536)
 
 _NOT_UNICAST: Final = tuple(
     map(ip_network, ("0.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::", "ff00::/8"))
@@ -31,7 +30,7 @@ _EMBEDS_IPV4: Final = tuple(map(ip_network, ("::/96", "64:ff9b::/96")))
 
 
 class Endpoint(NamedTuple):
-    """The parsed `check` field of a configuration."""
+    """The part of a check that tells probes apart. All versions must derive the same `probe_id` from it."""
 
     scheme: str
     port: int
@@ -77,7 +76,8 @@ class ServiceCheck:
     def __init__(self, service: str, config: CheckConfig) -> None:
         self.service = service
         self.config = config
-        endpoint = parse_endpoint(config.check)
+        self.parsed = _parse_network_check(config)
+        endpoint = _build_endpoint(self.parsed)
         targets = [_build_target(address, config, endpoint, is_backup=False) for address in config.addresses]
         targets += [_build_target(address, config, endpoint, is_backup=True) for address in config.backups]
         self.targets = {target.id: target for target in targets}
@@ -120,36 +120,43 @@ def address_id(address: str) -> str:
     return "-".join(group.lstrip("0") or "0" for group in groups)
 
 
-def parse_endpoint(check_untrusted: str) -> Endpoint:
-    """Parse `tcp:PORT` or an HTTP or HTTPS URL. Raises `InputError`."""
-    if len(check_untrusted) > limits.CHECK_TEXT_CHARS:
+def _parse_network_check(config: CheckConfig) -> ParsedCheck:
+    """Parse a configuration's check. Raises `InputError` unless the voters may run it."""
+    if len(config.check) > limits.CHECK_TEXT_CHARS:
         raise InputError(f"a check may have at most {limits.CHECK_TEXT_CHARS} characters")
-    if tcp := _TCP_CHECK.fullmatch(check_untrusted):
-        return Endpoint("tcp", _validate_port(int(tcp[1])))
-    scheme, separator, _ = check_untrusted.partition("://")
-    if not separator or scheme not in _DEFAULT_PORTS:
-        raise InputError("a check must be tcp:PORT, or a URL that starts with http:// or https://")
-    if not _VISIBLE_ASCII.fullmatch(check_untrusted):
+    check = parse_check(config.check, config.port)
+    if check.kind == "command":
+        raise InputError(f"the voters run no commands: a check must be {NETWORK_FORMS}")
+    if not _VISIBLE_ASCII.fullmatch(check.text):
         raise InputError("the check's URL must be ASCII without spaces: use percent-encoding and Punycode")
-    try:
-        url = urlsplit(check_untrusted)
-        port = _DEFAULT_PORTS[scheme] if url.port is None else url.port
-    except ValueError:
-        raise InputError("the check's URL has an invalid host or port") from None
-    if "@" in url.netloc:
+    if "@" in urlsplit(check.text).netloc:
         raise InputError("the check's URL must not contain a user name or password")
-    if not url.hostname or not _HOST.fullmatch(url.hostname):
+    if check.host and not _HOST.fullmatch(check.host):
         raise InputError("the check's URL needs a valid host name, as in http://www.example.com/health")
+    return check
+
+
+def _build_endpoint(check: ParsedCheck) -> Endpoint:
+    if check.kind == "tcp":
+        return Endpoint("tcp", check.port)
+    url = urlsplit(check.text)
     path = url.path or "/"
     if url.query:
         path += f"?{url.query}"
-    return Endpoint(scheme, _validate_port(port), url.hostname.removesuffix("."), url.netloc, path)
+    return Endpoint(check.kind, check.port, check.host.removesuffix("."), url.netloc, path)
 
 
-def _validate_port(port: int) -> int:
-    if port not in _PORTS:
-        raise InputError("the check's port must be between 1 and 65535")
-    return port
+def _stored_text(check: ParsedCheck, probed: Collection[str]) -> str:
+    """Return the form of a check that all versions read: `tcp:PORT` or a URL. Raises `InputError`."""
+    if check.kind != "tcp":
+        return check.text
+    with suppress(ValueError):  # Like that of any other URL, a host name is never resolved.
+        if (host := str(ip_address(check.host))) not in probed:
+            raise InputError(
+                f"the voters connect to each address, not to {host}: "
+                f"write tcp:{check.port}, and use via to check {host} in place of an address"
+            )
+    return f"tcp:{check.port}"
 
 
 def is_local(address: str) -> bool:
@@ -184,13 +191,14 @@ def _validate_address(text_untrusted: str, *, allow_local: bool) -> str:
 
 
 def validate_config(config_untrusted: CheckConfig, *, allow_local: bool) -> CheckConfig:
-    """Validate a configuration, and return it with canonical addresses. Raises `InputError`."""
+    """Validate a configuration, and return it in canonical form. Raises `InputError`."""
     try:
         # The types and ranges of the fields are enforced only by decoding, which an embedding program skips.
         config = msgspec.convert(msgspec.structs.asdict(config_untrusted), CheckConfig)
     except msgspec.ValidationError as error:
         raise InputError(f"invalid check: {error}") from None
-    _validate_options(config)
+    check = _parse_network_check(config)
+    _validate_options(config, check.kind)
     if not 1 <= len(config.addresses) + len(config.backups) <= limits.SERVICE_INSTANCES:
         raise InputError(f"a check needs 1 to {limits.SERVICE_INSTANCES} addresses, including its backups")
     if len(config.via) > len(config.addresses) + len(config.backups):
@@ -209,11 +217,11 @@ def validate_config(config_untrusted: CheckConfig, *, allow_local: bool) -> Chec
     via = {canonical(address): canonical(other) for address, other in config.via.items()}
     if unlisted := via.keys() - listed:
         raise InputError(f"via names {min(unlisted)}, which is not one of the addresses or backups")
-    return msgspec.structs.replace(config, addresses=addresses, backups=backups, via=via)
+    text = _stored_text(check, {via.get(address, address) for address in listed})
+    return msgspec.structs.replace(config, check=text, addresses=addresses, backups=backups, via=via)
 
 
-def _validate_options(config: CheckConfig) -> None:
-    scheme = parse_endpoint(config.check).scheme
+def _validate_options(config: CheckConfig, scheme: str) -> None:
     if config.contains and scheme == "tcp":
         raise InputError("contains needs an HTTP or HTTPS check")
     if len(config.contains) > limits.CHECK_TEXT_CHARS:

@@ -237,7 +237,8 @@ async def _get_dns_address(client: NodeCalls, ip_version: int | None) -> tuple[s
     dns = (await client.status()).get("dns")
     if not dns:
         raise ClientUnavailable(status=0, code="no_dns", reason="the node does not serve DNS")
-    return choose_dns_address(client.base.host or "127.0.0.1", dns, ip_version)
+    ip = None if ip_version else client.ip  # Of a name's addresses, this one is known to be up.
+    return choose_dns_address(ip or client.base.host or "127.0.0.1", dns, ip_version)
 
 
 def _resolve(host: str, port: int, *, ipv4: bool, ipv6: bool) -> Server:

@@ -11,11 +11,13 @@ import asyncio
 import email.utils
 import time
 from collections.abc import Awaitable
+from dataclasses import replace
 from typing import Final
 
 import aiohttp
 
 from aspen.base.tasks import wait_at_most
+from aspen.base.token_secrets import hide_url_tokens
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.config import ClusterBootstrapConfig, parse_address
 from aspen.config.forwarding import parse_resolver
@@ -158,6 +160,11 @@ async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFin
 
 async def check_pkarr_relay(url: str) -> DoctorFinding:
     """Check that the pkarr relay responds and supports PUT. The test PUT is invalid and stores nothing."""
+    finding = await _probe_pkarr_relay(url)
+    return replace(finding, message=hide_url_tokens(finding.message))
+
+
+async def _probe_pkarr_relay(url: str) -> DoctorFinding:
     topic = "pkarr relay"
     setting = "iroh.enable_pkarr_relay"
     finding = await check_http(topic, url, setting)

@@ -1,18 +1,40 @@
 """Reads those command lines of `aspen kv` that need more than typer's parser.
 
-`lock` and `watch` end with another command. For the other subcommands, etcdctl and consul accept arguments
-that Aspen doesn't, and the error should name the right command. The hints for unknown options are in
-`cli/spellings.py`.
+`lock` and `watch` end with another command, as does `aspen service watch`. For the other subcommands, etcdctl
+and consul accept arguments that Aspen doesn't, and the error should name the right command. The hints for
+unknown options are in `cli/spellings.py`.
 """
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator, Mapping
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar, Final
 
-from aspen.cli.command import Command, declared_options, is_option
+from aspen.cli.command import Command, argument, declared_options, is_option, option
 from aspen.cli.common import warn
+from aspen.cli.durations import duration
+
+_WATCH_DURATION: Final = duration(minimum=0.001, maximum=365 * 86_400)
+
+WatchedCommand = Annotated[list[str] | None, argument("-- COMMAND", "Run this for each change.")]
+WatchCount = Annotated[int | None, option(help="Exit after this many changes.", min=1)]
+WatchTimeout = Annotated[
+    float | None,
+    option(
+        "DURATION",
+        "Stop COMMAND if it runs for longer than this. That counts as a failure, with exit code 124.",
+        parser=_WATCH_DURATION,
+    ),
+]
+WatchDebounce = Annotated[
+    float | None,
+    option(
+        "DURATION",
+        "Merge a burst of changes: run COMMAND for the last one, once nothing has changed for this long.",
+        parser=_WATCH_DURATION,
+    ),
+]
 
 
 class _KvCommand(Command):
@@ -137,6 +159,15 @@ class LockCommand(_CommandRunner):
         return [*own_args, "--", name], command[1:] if command[:1] == ["--"] else command
 
 
+class ServiceWatchCommand(_CommandRunner):
+    hints: ClassVar = {
+        2: "Expected one SERVICE, and -- before a command. For several, use `aspen kv watch --service NAME`."
+    }
+
+    def split(self, ctx: Any, args: list[str]) -> tuple[list[str], list[str]]:
+        return _split_at_dashes(args)
+
+
 class WatchCommand(_CommandRunner):
     """Accepts --prefix both with a value and as a flag, which is how `etcdctl watch` has it."""
 
@@ -148,10 +179,10 @@ class WatchCommand(_CommandRunner):
         if key_count > 1 and not self.has_help_or_unknown_option(own_args):
             self.reject(
                 ctx,
-                "A watch takes one KEY, or --prefix for several keys. "
+                "A watch takes one KEY. For more, repeat --prefix PREFIX. "
                 "To run a command, use `aspen kv watch KEY -- COMMAND`.",
             )
-        if key_count or _option_names(own_args) & {"key", "prefix"} or not rest:
+        if key_count or _option_names(own_args) & {"key", "prefix", "service"} or not rest:
             return own_args, rest
 
         # No key has been named yet, so `--` only marks the end of the options.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
@@ -33,8 +32,12 @@ from aspen.cli.kv.arguments import (
     PutCommand,
     ScanCommand,
     WatchCommand,
+    WatchCount,
+    WatchDebounce,
+    WatchedCommand,
+    WatchTimeout,
 )
-from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes, read_batches
+from aspen.cli.kv.formats import bytes_to_json, entry_json, json_to_bytes
 from aspen.cli.kv.preview import show_preview
 from aspen.cli.table import pluralize, print_table, printable, text_or_escaped, truncate_on_terminal
 from aspen.errors import InputError
@@ -411,10 +414,15 @@ def _parse_txn_items(field: str, items: object) -> Iterator[dict[str, Any]]:
 def watch(
     nodes: Nodes,
     key_argument: Annotated[str | None, argument("KEY", "Watch only this key.")] = None,
-    command: Annotated[list[str] | None, argument("-- COMMAND", "Run this for each change.")] = None,
+    command: WatchedCommand = None,
     prefix: Annotated[
-        str, option(help="Watch only keys with this prefix. Without a value, KEY is the prefix.")
-    ] = "",
+        list[str] | None,
+        option("PREFIX", "Watch the keys with this prefix. Repeatable. Without a value, KEY is the prefix."),
+    ] = None,
+    service: Annotated[
+        list[str] | None,
+        option("SERVICE", "Watch this service, starting with its current instances. Repeatable."),
+    ] = None,
     key_is_prefix: Annotated[bool, option("--key-is-prefix", hidden=True)] = False,
     key: Annotated[str | None, option("KEY", "Same as the KEY argument.")] = None,
     start: Annotated[
@@ -423,59 +431,46 @@ def watch(
     initial: Annotated[
         bool, option("--initial", "Start with the current value of each key, as if it had just been set.")
     ] = False,
-    count: Annotated[int | None, option(help="Exit after this many changes.", min=1)] = None,
-    timeout: Annotated[
-        float | None,
-        option(
-            "DURATION",
-            "Stop COMMAND if it runs for longer than this. That counts as a failure, with exit code 124.",
-            parser=duration(minimum=0.001, maximum=_MAX_TTL_S),
-        ),
-    ] = None,
-    debounce: Annotated[
-        float | None,
-        option(
-            "DURATION",
-            "Merge a burst of changes: run COMMAND for the last one, once nothing has changed for this long.",
-            parser=duration(minimum=0.001, maximum=_MAX_TTL_S),
-        ),
-    ] = None,
+    count: WatchCount = None,
+    timeout: WatchTimeout = None,
+    debounce: WatchDebounce = None,
     keep_going: Annotated[
         bool, option("--keep-going", "If COMMAND fails, continue with the next change instead of exiting.")
     ] = False,
 ) -> None:
-    """Watch keys, and print each change or run COMMAND for it.
+    """Watch keys and services, and print each change or run COMMAND for it.
 
-    Each change is one line, or one JSON document with --json. If --addr lists several nodes, the watch fails
-    over between them.
+    Each change is one line, or one JSON document with --json. If --addr leads to several nodes, the watch
+    fails over between them.
 
     COMMAND runs once for each change, in order, and without a shell. It gets the value on standard input,
-    and the variables ASPEN_WATCH_KEY, ASPEN_WATCH_EVENT (put or delete) and ASPEN_WATCH_REVISION. If it
-    fails, the watch ends with its exit code.
+    and the variables ASPEN_WATCH_KEY, ASPEN_WATCH_EVENT (put, delete or service) and ASPEN_WATCH_REVISION. If
+    it fails, a watch of one key or prefix ends with its exit code. A watch of a service or of several
+    prefixes runs it again, until it succeeds or the next change arrives.
     """
-    from aspen.cli.kv.watch import ChangeHandler, print_changes
+    from aspen.cli.kv.watch import run_watch
     from aspen.cli.kv.watch_events import Watch
 
     if initial and start is not None:
         raise InputError("--initial starts at the current revision, so it can't be used with --from")
-    if not command and (timeout is not None or debounce is not None or keep_going):
-        raise InputError(
-            "--timeout, --debounce and --keep-going need a command: aspen kv watch KEY -- COMMAND"
-        )
+    if service and start is not None:
+        raise InputError("--service starts with the current instances, so it can't be used with --from")
+    if key is not None and key_argument is not None:
+        raise InputError("a watch takes one KEY. For more, repeat --prefix PREFIX.")
     name = key_argument if key is None else key
+    prefixes = prefix or []
     if key_is_prefix:
-        if name is None or prefix:
+        if name is None or prefixes:
             raise InputError("--prefix needs one prefix: aspen kv watch --prefix PREFIX")
-        prefix = name
+        prefixes = [name]
         name = None
-    elif name is not None and prefix:
+    elif name is not None and any(prefixes):
         raise InputError("a watch takes either KEY or --prefix PREFIX")
+    elif name is None and not prefixes and not service:
+        prefixes = [""]
     key_bytes = None if name is None else os.fsencode(name)
-    changes = Watch(nodes, os.fsencode(prefix), key_bytes, start, initial, count)
-    if command:
-        handler = ChangeHandler(command, timeout_s=timeout, debounce_s=debounce, keep_going=keep_going)
-        raise SystemExit(handler.run(changes))
-    print_changes(changes)
+    changes = Watch(nodes, [*map(os.fsencode, prefixes)], key_bytes, service or (), start, initial, count)
+    run_watch(changes, command, timeout_s=timeout, debounce_s=debounce, keep_going=keep_going)
 
 
 @app.command(cls=LockCommand, example="aspen kv lock backup --timeout 5m -- ./backup.sh")
@@ -532,35 +527,31 @@ def lock(
 
 @app.command("import")
 def import_(nodes: WritingNodes, file: File) -> None:
-    """Import keys from a JSON Lines file.
+    """Import keys from a JSON Lines file, or from an export of Consul or etcd.
 
-    Keys are written in atomic batches, so a failed import may be partly applied. It is safe to run it again.
+    Nothing is written if the input is invalid or has no keys. Keys are written in atomic batches, so an
+    import that is interrupted or refused may be partly applied. It is safe to run it again.
 
     \b
     {"key": "a", "value": "1"}                     one key per line
     {"key": "b", "value": "2", "ttl": 60}          expires after 60 seconds
     {"key_base64": "AA==", "value_base64": "/w=="} binary data
     """
+    from aspen.cli.kv.imports import read_import
+
     if file.startswith("@") and not os.path.exists(file):
         raise InputError(f"no such file: {file!r}. Name the file without @: `aspen kv import FILE`.")
 
-    async def action(client: KvCalls) -> int:
-        key_count = 0
-        size = None if file == "-" else os.stat(file).st_size
-        with _open_input(file) as source, progress("imported", size) as advance:
-
-            def chunks() -> Iterator[bytes]:
-                while chunk := source.read(limits.KV_IMPORT_BYTES):
-                    yield chunk
-                    advance(len(chunk), key_count)
-
-            for pairs, ttl_ms in read_batches(chunks()):
+    async def action(client: KvCalls) -> None:
+        written = 0
+        with progress("imported", key_count) as advance:
+            for pairs, ttl_ms in batches:
                 await client.kv_batch(pairs.items(), ttl_ms=ttl_ms)
-                key_count += len(pairs)
-                advance(0, key_count)
-        return key_count
+                written += len(pairs)
+                advance(len(pairs), written)
 
-    key_count = nodes.call_kv_async(action)
+    with _open_input(file) as source, read_import(source) as (key_count, batches):
+        nodes.call_kv_async(action)
     nodes.show({"imported": key_count}, f"imported {key_count} keys")
 
 
@@ -634,7 +625,7 @@ async def grant(
 
 
 @lease_app.command("keep-alive")
-async def keep_alive(
+def keep_alive(
     nodes: Nodes,
     lease: LeaseId,
     forever: Annotated[bool, option("--forever", "Keep renewing until interrupted.")] = False,
@@ -643,17 +634,30 @@ async def keep_alive(
     """Renew a lease, resetting its TTL."""
     if once and forever:
         raise InputError("--once can't be used with --forever")
-    renewed = await nodes.kv.lease_keep_alive(lease)
-    if not (once or forever) and sys.stderr.isatty():  # By default, etcdctl keeps renewing.
+    if forever:
+        nodes.call_kv_async(lambda client: _renew_forever(client, lease))
+        return
+    from aspen.client.plain import finish
+
+    renewed = finish(nodes.kv.lease_keep_alive(lease))
+    if not once and sys.stderr.isatty():  # By default, etcdctl keeps renewing.
         nodes.note(
             "The lease is renewed only once. Add --forever to keep it alive, or --once to omit this note."
         )
-    while forever:
-        interval_s = renewed.ttl_ms / (1_000 * _RENEWALS_PER_TTL)
-        time.sleep(interval_s)  # noqa: ASYNC251  there is no event loop
-        renewed = await nodes.kv.lease_keep_alive(lease)
     text = f"renewed for {renewed.ttl_ms / 1_000:g} s"
     nodes.show({"lease": renewed.lease, "ttl_ms": renewed.ttl_ms}, text)
+
+
+async def _renew_forever(client: KvCalls, lease: int) -> None:
+    import asyncio
+
+    renewed = await client.lease_keep_alive(lease)
+    while True:
+        interval_ms = renewed.ttl_ms // _RENEWALS_PER_TTL
+        await asyncio.sleep(interval_ms / 1_000)
+        # With a longer timeout, the lease would expire before the client tries another node.
+        timeout_ms = min(renewed.ttl_ms - interval_ms, limits.CLIENT_REQUEST_MS)
+        renewed = await client.lease_keep_alive(lease, timeout_ms=timeout_ms)
 
 
 @lease_app.command()

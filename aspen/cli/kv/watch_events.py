@@ -1,59 +1,213 @@
-"""The events of `aspen kv watch`: reads them from the cluster, and merges them into bursts."""
+"""The events of a watch: reads them from the cluster, and merges them into bursts.
+
+Each key, prefix and service is a *source* with a request of its own, so a token needs no permission beyond
+them. The events of one source are in order, but there is no order between sources.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
+
+from msgspec.structs import replace
 
 from aspen import limits
 from aspen.cli.common import Nodes, warn
-from aspen.client import Change, Client
-from aspen.client.follow import WatchReader
-from aspen.errors import ClientCompacted
+from aspen.client import Change, Client, NodeClient
+from aspen.client.follow import Batch, WatchReader
+from aspen.client.services import Services
+from aspen.errors import ClientCompacted, ClientUnavailable
+from aspen.operations.registry import ListedInstance, ServiceInstances, service_key
+
+T = TypeVar("T")
 
 
 class Event(NamedTuple):
-    """A change or, with --initial, the state in which a scan found a key."""
+    """A change to a key, the state in which a scan found a key, or the new instances of a service."""
 
-    change: Change
+    change: Change | ServiceInstances
     revision: int
     is_initial: bool = False
 
 
 @dataclass(frozen=True)
 class Watch:
-    """The keys to watch, and the revisions at which to start and stop."""
+    """The keys and services to watch, and where to start and stop."""
 
     nodes: Nodes
-    prefix: bytes
-    key: bytes | None
-    start: int | None
-    initial: bool
-    count: int | None
+    prefixes: Sequence[bytes] = ()
+    key: bytes | None = None
+    services: Sequence[str] = ()
+    start: int | None = None
+    initial: bool = False
+    count: int | None = None
 
-    async def events(self, *, outlast_outages: bool) -> AsyncGenerator[Event, None]:
-        """Yield up to `count` events in order."""
+    @property
+    def is_resumable(self) -> bool:
+        """Whether one revision tells how far the watch has got, so that --from can continue it."""
+        return not self.services and len(self.prefixes) <= 1
+
+    async def events(self, *, for_command: bool) -> AsyncGenerator[Event, None]:
+        """Yield up to `count` events.
+
+        A watch that prints fails if it can't reach the cluster at the start, because the address may be
+        wrong. One that runs a command waits, because it may have started at boot.
+        """
+        for service in self.services:
+            service_key(service)  # Raises if the name is invalid.
         delivered = 0
-        async with Client(self.nodes.addrs, token=self.nodes.token) as client:
-            reader = WatchReader(client, self.prefix, self.key, start=self.start, initial=self.initial)
-            batches = reader.read_through_outages(warn) if outlast_outages else reader.read()
+        async with Client(self.nodes.addrs, token=self.nodes.token) as client, AsyncExitStack() as stack:
+            # Keys come first. A command that runs for a service may read them, and must see later changes.
+            sources = await self._open_keys(client, stack, for_command=for_command)
+            # With no node to move to, `Client` would retry a long poll for a long time before it reports.
+            poller: Client | NodeClient = client
+            if len(self.nodes.addrs) == 1:
+                poller = await stack.enter_async_context(
+                    NodeClient(self.nodes.addrs[0], token=self.nodes.token)
+                )
+            sources += [
+                _service_events(Services(poller), service, waits_at_start=for_command)
+                for service in dict.fromkeys(self.services)
+            ]
+            merged = sources[0] if len(sources) == 1 else _interleave(sources)
             try:
-                async with aclosing(batches):
-                    async for batch in batches:
-                        for change in batch.changes:
-                            revision = change.mod_revision if batch.is_scan else batch.revision
-                            yield Event(change, revision, is_initial=batch.is_scan)
-                            delivered += 1
-                            if delivered == self.count:
-                                return
+                async for event in await stack.enter_async_context(aclosing(merged)):
+                    yield event
+                    delivered += 1
+                    if delivered == self.count:
+                        return
             except ClientCompacted:
-                if outlast_outages:
+                if for_command:
                     self.nodes.note("With --initial, the watch would resume with the current values.")
                 raise
+
+    async def _open_keys(
+        self, client: Client, stack: AsyncExitStack, *, for_command: bool
+    ) -> list[AsyncGenerator[Event, None]]:
+        """Return a source for the key, or for each prefix."""
+        prefixes = _outermost(self.prefixes) if self.key is None else [b""]
+        # A command that --from can't resume must get past a gap in the history. That takes a scan at the
+        # start, to compare with. It isn't reported, unless keys may have changed while the watch was waiting.
+        scans = self.initial or (for_command and not self.is_resumable and self.start is None)
+        hides_scan = (
+            scans and not self.initial and prefixes and await _responds(client, self.key or prefixes[0])
+        )
+        sources = []
+        for prefix in prefixes:
+            reader = WatchReader(
+                client, prefix, self.key, start=self.start, initial=scans, waits_at_start=for_command
+            )
+            outlasts_outages = for_command or not self.is_resumable
+            batches = reader.read_through_outages(warn) if outlasts_outages else reader.read()
+            await stack.enter_async_context(aclosing(batches))
+            while hides_scan and (await anext(batches)).more:
+                pass
+            sources.append(_key_events(batches))
+        return sources
+
+
+def _outermost(prefixes: Sequence[bytes]) -> list[bytes]:
+    """Drop the prefixes that another one covers, so that no change is reported twice."""
+    kept: list[bytes] = []
+    for prefix in sorted(prefixes):
+        if not prefix.startswith(tuple(kept)):
+            kept.append(prefix)
+    return kept
+
+
+async def _responds(client: Client, prefix: bytes) -> bool:
+    """Return True if the cluster answers a read promptly."""
+    try:
+        async with asyncio.timeout(limits.WATCH_START_MS / 1_000):
+            await client.kv_scan(prefix, limit=1, keys_only=True)
+    except (TimeoutError, ClientUnavailable):
+        return False
+    return True
+
+
+async def _key_events(batches: AsyncGenerator[Batch, None]) -> AsyncGenerator[Event, None]:
+    async for batch in batches:
+        for change in batch.changes:
+            yield Event(change, change.mod_revision if batch.is_scan else batch.revision, batch.is_scan)
+
+
+async def _service_events(
+    services: Services, name: str, *, waits_at_start: bool
+) -> AsyncGenerator[Event, None]:
+    """Yield the instances that aren't drained: first as they are, and then whenever they differ.
+
+    Each response has the whole state. So this needs no history, and a slow consumer skips to the latest.
+    """
+    has_warned = False
+    after: int | None = None
+    reported: tuple[ListedInstance, ...] | None = None
+    while True:
+        try:
+            response = await services.instances(
+                name, after=after, wait_ms=limits.WATCH_SERVICE_POLL_MS, end_if_stalled=True
+            )
+        except ClientUnavailable as error:
+            if reported is None and not waits_at_start:
+                raise
+            if not has_warned:
+                warn(f"{error}; still waiting for changes to {name}")
+            has_warned = True
+            after = None  # The cluster that returns may not have that revision.
+            await asyncio.sleep(limits.CLIENT_RETRY_MAX_MS / 1_000)
+            continue
+        has_warned = False
+        after = response.revision
+        active = tuple(instance for instance in response.instances if not instance.drained)
+        if active != reported:
+            reported = active
+            yield Event(replace(response, instances=active), response.revision)
+
+
+class Reader(Generic[T]):
+    """Lets its user stop waiting for a generator's next item. Cancelling the read would end the generator."""
+
+    def __init__(self, items: AsyncGenerator[T, None]) -> None:
+        self._items = items
+        self._reading: asyncio.Future[T | None] | None = None
+
+    def pending(self) -> asyncio.Future[T | None]:
+        """Return the read of the next item, and start it if necessary."""
+        if self._reading is None:
+            self._reading = asyncio.ensure_future(anext(self._items, None))
+        return self._reading
+
+    async def is_ready_within(self, timeout_s: float) -> bool:
+        done, _ = await asyncio.wait([self.pending()], timeout=timeout_s)
+        return bool(done)
+
+    async def take(self) -> T | None:
+        """Return the next item, or None at the end."""
+        item = await self.pending()
+        self._reading = None
+        return item
+
+    async def aclose(self) -> None:
+        if self._reading is not None:
+            self._reading.cancel()
+            await asyncio.gather(self._reading, return_exceptions=True)
+        await self._items.aclose()
+
+
+async def _interleave(sources: Sequence[AsyncGenerator[Event, None]]) -> AsyncGenerator[Event, None]:
+    """Yield the events of all sources. They take turns, so that a busy one can't hold back the others."""
+    async with AsyncExitStack() as stack:
+        readers = [await stack.enter_async_context(aclosing(Reader(source))) for source in sources]
+        while True:
+            await asyncio.wait([reader.pending() for reader in readers], return_when=asyncio.FIRST_COMPLETED)
+            for reader in readers:
+                if reader.pending().done():
+                    if (event := await reader.take()) is None:
+                        return
+                    yield event
 
 
 class Burst(NamedTuple):
@@ -66,24 +220,14 @@ class Burst(NamedTuple):
 
 async def bursts(events: AsyncGenerator[Event, None], quiet_s: float | None) -> AsyncGenerator[Burst, None]:
     """Merge events until none has arrived for `quiet_s`. If that is None, each event is its own burst."""
-    if quiet_s is None:
-        async for event in events:
-            yield Burst(event, event, 1)
-        return
-    # Cancelling a read would end the generator, so the read that ends one burst goes on to start the next.
-    reading = asyncio.ensure_future(anext(events, None))
-    try:
-        while (first := await reading) is not None:
+    async with aclosing(Reader(events)) as reader:
+        while (first := await reader.take()) is not None:
             burst = Burst(first, first, 1)
-            deadline = time.monotonic() + limits.WATCH_DEBOUNCE_PERIODS * quiet_s
-            reading = asyncio.ensure_future(anext(events, None))
-            while (remaining_s := deadline - time.monotonic()) > 0:
-                await asyncio.wait([reading], timeout=min(quiet_s, remaining_s))
-                if not reading.done() or reading.exception() or (last := reading.result()) is None:
+            deadline = time.monotonic() + limits.WATCH_DEBOUNCE_PERIODS * (quiet_s or 0)
+            while quiet_s is not None and (remaining_s := deadline - time.monotonic()) > 0:
+                is_ready = await reader.is_ready_within(min(quiet_s, remaining_s))
+                # An error is raised only after the command has run for the events before it.
+                if not is_ready or reader.pending().exception() or (last := await reader.take()) is None:
                     break
                 burst = Burst(first, last, burst.size + 1)
-                reading = asyncio.ensure_future(anext(events, None))
             yield burst
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)

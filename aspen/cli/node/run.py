@@ -207,6 +207,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     log level to `warning`.
     """
     from aspen.base.files import directory_contents
+    from aspen.cli.node.installed import EnvironmentFile
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.shared import with_received
     from aspen.config.sources import NODE_DEFAULTS, load_config
@@ -221,6 +222,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         logs.register_configured_secrets(loaded.config)
         return loaded
 
+    environment_file = None if config_file is None else EnvironmentFile(config_file, os.environ)
     loaded = load()
     is_new_directory = not loaded.config.data_path.exists()
     warnings = [*loaded.validate(), *apply_security_defaults(loaded.config).values()]
@@ -235,6 +237,14 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     log = structlog.get_logger("aspen.cli")
     for text in warnings:
         log.warning("configuration", says=text)
+
+    def refresh_environment() -> None:
+        for text in environment_file.refresh() if environment_file else ():
+            log.warning("configuration", says=text)
+
+    def reread_config() -> ClusterBootstrapConfig:
+        refresh_environment()
+        return load().config
 
     import asyncio
 
@@ -251,7 +261,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         log.info("security", **security_report(effective, loaded.origin, sockets.all_addresses()))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.get_loop().set_exception_handler(record_unhandled)
-            should_restart = runner.run(_serve(loaded.config, sockets, lambda: load().config, show_joining))
+            should_restart = runner.run(_serve(loaded.config, sockets, reread_config, show_joining))
     except Exception as error:
         if is_internal(error):
             log.exception("node_failed")  # This is a bug, so log the traceback.
@@ -266,6 +276,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
         raise SystemExit(code) from None
     if should_restart:
         log.info("node_restarting")
+        refresh_environment()  # The new process compares the file with what it inherits.
         sys.stdout.flush()
         sys.stderr.flush()
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606  the same command

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 from typing import Annotated
 
 from aspen import limits
@@ -17,6 +18,9 @@ def setup(
     join: Annotated[
         str | None, option("TICKET", "Join the cluster of this setup ticket. - reads it from standard input.")
     ] = None,
+    restore: Annotated[
+        Path | None, option("FILE", "Create the cluster from this backup. It needs the old cluster secret.")
+    ] = None,
     address: Annotated[
         list[str] | None,
         option("IP", "This machine's address. Repeat it to serve on several. [that of the default route]"),
@@ -27,6 +31,13 @@ def setup(
     origin: Annotated[
         str | None,
         option("DOMAIN", "The domain for services and pkarr records. [aspen.<host's domain> or aspen.test]"),
+    ] = None,
+    acme: Annotated[
+        bool | None,
+        option(
+            "--acme/--no-acme",
+            "Serve https://ORIGIN with a certificate from Let's Encrypt, and accept its terms. [no]",
+        ),
     ] = None,
     open_publishing: Annotated[
         bool | None,
@@ -40,12 +51,20 @@ def setup(
     the dashboard and the pkarr relay over HTTPS, the systemd service and nightly backups. On a terminal, it
     asks for what the options leave open.
 
+    With --acme, it also prints the delegation to enter at the parent zone, and the relay's URL for iroh.
+    Without --open-publishing, that relay is private: its URL contains a token.
+
+    --restore takes the cluster secret from /etc/aspen/aspen.env or ASPEN_CLUSTER_SECRET, or asks for it.
+
     It never overwrites a secret, an edited file or data. If it fails or is interrupted, run it again.
     """
-    if join is not None and (origin is not None or open_publishing is not None):
+    if join is not None and restore is not None:
+        raise InputError("use --restore on the first machine, and --join on the others")
+    if (join is not None or restore is not None) and (origin, acme, open_publishing) != (None, None, None):
+        flag, source = ("--restore", "backup") if join is None else ("--join", "cluster")
         raise InputError(
-            "with --join, the origin and publishing come from the cluster: omit those options, and use "
-            "`aspen config set` to change them"
+            f"with {flag}, the origin, ACME and publishing come from the {source}: omit those options, and "
+            "use `aspen config set` to change them"
         )
     if os.geteuid() != 0:
         raise AspenError("this command needs access to /etc/aspen: run it as root, for example with sudo")
@@ -67,11 +86,12 @@ def setup(
         address=",".join(address) if address else None,
         public_address=public_address,
         origin=origin,
+        acme=acme,
         open_publishing=open_publishing,
         is_interactive=has_terminal and not output.as_json,
     )
     machine = Machine()
-    plan = make_plan(machine, questions, ticket)
+    plan = make_plan(machine, questions, ticket, restore)
     if dry_run:
         summary.show_plan(output, machine, plan)
     else:

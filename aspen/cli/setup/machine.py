@@ -39,6 +39,8 @@ class Machine:
         self.key_file = config_dir / "self-signed.key"
         self.pending_file = config_dir / "setup-pending.json"
         """The settings for a new cluster. The file exists until the cluster has stored them."""
+        self.restoring_file = config_dir / "setup-restoring"
+        """The digest of the backup that is being restored. The file exists until that node has been tried."""
         self._default_data_dir = data_dir
         unit = self._unit()
         self.data_dir = Path(unit.flags.get("data_dir", data_dir))

@@ -18,6 +18,7 @@ from aspen.cli.common import warn
 from aspen.cli.setup.files import SECRET_VARIABLE, TOKEN_VARIABLE
 from aspen.cli.setup.machine import Machine
 from aspen.cli.setup.questions import ClusterChoices
+from aspen.cli.setup.relay import ACME_DOMAINS
 from aspen.cli.setup.verification import wait_for_member
 from aspen.client import NodeClient
 from aspen.cluster.early_start import EarlyStart
@@ -65,6 +66,7 @@ async def create_cluster(machine: Machine, choices: ClusterChoices) -> None:
                         "dns_server.rrl_rate": _RRL_RATE,
                         "dns_server.rrl_exempt": list(PRIVATE_NETWORK_LIST),
                         "pkarr.open_publishing": choices.open_publishing,
+                        **({ACME_DOMAINS: [choices.origin]} if choices.acme else {}),
                     }
                 )
 

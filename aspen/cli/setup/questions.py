@@ -13,22 +13,40 @@ import msgspec
 import typer
 
 from aspen.cli.setup.files import Addresses
-from aspen.config import is_address, is_loopback
+from aspen.config import is_address
 from aspen.config.sections import DnsServerConfig
 from aspen.discovery.core.join import Ticket
 from aspen.errors import InputError
-from aspen.net.local_addresses import is_local_address, usable_addresses
+from aspen.net.local_addresses import is_local_address, machine_address, own_addresses
 
 T = TypeVar("T")
 
 _NO_ADDRESS: Final = "none"
 _LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")
 _ORIGIN_CHARS: Final = 200  # This leaves room for a key of 52 characters below it.
+_PUBLIC_NAME: Final = re.compile(r"(?:(?!-)[a-z0-9-]+(?<!-)\.)+[a-z][a-z0-9-]+")
+_RESERVED_TLDS: Final = frozenset(
+    {
+        "alt",
+        "arpa",
+        "corp",
+        "example",
+        "home",
+        "internal",
+        "invalid",
+        "lan",
+        "local",
+        "localdomain",
+        "localhost",
+        "test",
+    }
+)
 
 
 class ClusterChoices(msgspec.Struct, frozen=True):
     origin: str
     open_publishing: bool
+    acme: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,12 +56,13 @@ class Questions:
     address: str | None = None
     public_address: str | None = None
     origin: str | None = None
+    acme: bool | None = None
     open_publishing: bool | None = None
     is_interactive: bool = False
 
     @property
     def has_cluster_flags(self) -> bool:
-        return self.origin is not None or self.open_publishing is not None
+        return (self.origin, self.acme, self.open_publishing) != (None, None, None)
 
     def addresses(self, earlier: Addresses | None, ticket: Ticket | None) -> Addresses:
         """Return this machine's addresses. Those of an `earlier` run stand, unless a flag changes them."""
@@ -71,7 +90,17 @@ class Questions:
             origin = earlier.origin
         else:
             question = "The origin, a domain for services and pkarr records"
-            origin = self._ask(question, _propose_origin(), parse_origin)
+            origin = self._ask(question, _propose_origin(), _parse_acme_origin if self.acme else parse_origin)
+
+        if self.acme is not None:
+            acme = self.acme
+        elif earlier is not None:
+            acme = earlier.acme
+        else:
+            question = f"Serve https://{origin} with a certificate from Let's Encrypt, and accept its terms?"
+            acme = self.is_interactive and _is_public_name(origin) and typer.confirm(question, err=True)
+        if acme:
+            _parse_acme_origin(origin)
 
         if self.open_publishing is not None:
             is_open = self.open_publishing
@@ -80,7 +109,12 @@ class Questions:
         else:
             question = f"May anybody publish pkarr records under {origin}?"
             is_open = self.is_interactive and typer.confirm(question, err=True)
-        return ClusterChoices(origin, is_open)
+        return ClusterChoices(origin, is_open, acme)
+
+    def cluster_secret(self) -> str:
+        if not self.is_interactive:
+            return ""
+        return str(typer.prompt("The backup's cluster secret", hide_input=True, err=True)).strip()
 
     def _ask(self, question: str, proposal: str, parse: Callable[[str], T]) -> T:
         while self.is_interactive:
@@ -91,11 +125,6 @@ class Questions:
         return parse(proposal)
 
 
-def _own_addresses() -> list[str]:
-    """Return the addresses that other machines may reach, starting with those of the default routes."""
-    return [host for host, _port in usable_addresses(("::", 0)) if not is_loopback(host)]
-
-
 def can_reach(host: str, ticket: Ticket) -> bool:
     """Return False if the ticket has only addresses of the other IP version."""
     theirs = [other for node in ticket.nodes for other, _port in node.addresses]
@@ -103,10 +132,7 @@ def can_reach(host: str, ticket: Ticket) -> bool:
 
 
 def _propose_address(ticket: Ticket | None) -> str:
-    own = _own_addresses()
-    if not own:
-        raise InputError("this machine has no network address: connect it, and run this command again")
-    return next((host for host in own if ticket is None or can_reach(host, ticket)), own[0])
+    return machine_address(lambda host: ticket is None or can_reach(host, ticket))
 
 
 def _propose_origin() -> str:
@@ -129,7 +155,7 @@ def _parse_local(text: str) -> tuple[str, ...]:
     for host in hosts:
         if not is_local_address(host):
             raise InputError(
-                f"{host} is not among this machine's addresses ({', '.join(_own_addresses()) or 'none'}). "
+                f"{host} is not among this machine's addresses ({', '.join(own_addresses()) or 'none'}). "
                 "If a NAT forwards it here, give it as the public address (--public-address)"
             )
     return hosts
@@ -144,4 +170,18 @@ def parse_origin(text: str) -> str:
     has_valid_labels = all(map(_LABEL.fullmatch, origin.split(".")))
     if not has_valid_labels or is_address(origin) or len(origin) > _ORIGIN_CHARS:
         raise InputError(f"the origin must be a domain name such as aspen.example.com, not {text!r}")
+    return origin
+
+
+def _is_public_name(origin: str) -> bool:
+    return bool(_PUBLIC_NAME.fullmatch(origin)) and origin.rpartition(".")[2] not in _RESERVED_TLDS
+
+
+def _parse_acme_origin(text: str) -> str:
+    origin = parse_origin(text)
+    if not _is_public_name(origin):
+        raise InputError(
+            f"no public CA issues certificates for {origin}: with --acme, the --origin must be a host name "
+            "in a domain that you have registered, such as dns.example.com"
+        )
     return origin

@@ -14,14 +14,16 @@ import msgspec
 
 from aspen.cli.common import DEFAULT_ADDR, warn
 from aspen.cli.ports import check_port, listen_ports
-from aspen.cli.setup import verification
+from aspen.cli.setup import relay, verification
 from aspen.cli.setup.files import is_from_setup
 from aspen.cli.setup.machine import BACKUP_TIMER, SERVICE, Machine, read_text, systemctl
 from aspen.cli.setup.membership import create_cluster, join_cluster, store_secrets
 from aspen.cli.setup.plan import Plan, how_to_start_over
 from aspen.cli.setup.questions import Questions, parse_origin
+from aspen.cli.setup.restore import restore_cluster
 from aspen.client import NodeClient
 from aspen.client.responses import ClusterStatus
+from aspen.cluster.offline import discard_unfinished_restore
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig, format_address
 from aspen.config.listen_addresses import advertised_address
 from aspen.errors import AspenError, ConfigError
@@ -35,6 +37,7 @@ class RunningNode(NamedTuple):
     fingerprint: str | None
     ticket: str | None
     """A ticket for further machines. Only the run that creates the cluster has one."""
+    relay: relay.Relay | None
 
 
 async def run(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode | None:
@@ -44,11 +47,13 @@ async def run(machine: Machine, plan: Plan, questions: Questions, report: Report
         await _prepare(machine, plan, report)
         if machine.has_service:
             _start_service(report)
-        elif not machine.is_node_running():
-            if questions.has_cluster_flags and plan.new_cluster is None:
-                warn("the cluster already exists, so it keeps its settings: see `aspen config list`")
-            return None
-        return await _verify(machine, plan, questions, report)
+        node = None
+        if machine.has_service or machine.is_node_running():
+            node = await _verify(machine, plan, questions, report)
+        elif questions.has_cluster_flags and plan.new_cluster is None:
+            warn("the cluster already exists, so it keeps its settings: see `aspen config list`")
+        machine.restoring_file.unlink(missing_ok=True)
+        return node
 
 
 async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
@@ -60,6 +65,8 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
         machine.write(machine.pending_file, msgspec.json.encode(plan.new_cluster).decode())
     else:
         machine.pending_file.unlink(missing_ok=True)
+    if not plan.is_restore:
+        machine.restoring_file.unlink(missing_ok=True)
     if plan.config_text != old_text:
         if old_text and not is_from_setup(old_text):  # It sets nothing, but it may have somebody's comments.
             machine.write(machine.config_file.with_suffix(".toml.orig"), old_text)
@@ -73,14 +80,24 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
     if plan.new_cluster is not None:
         await create_cluster(machine, plan.new_cluster)
         machine.pending_file.unlink()
-        publishers = "Anybody" if plan.new_cluster.open_publishing else "Only allowed keys"
+        admitted = "Only relay tokens and allowed keys" if plan.new_cluster.acme else "Only allowed keys"
+        publishers = "Anybody" if plan.new_cluster.open_publishing else admitted
         report(f"Created a cluster. {publishers} may publish pkarr records under {plan.new_cluster.origin}.")
+    elif plan.backup is not None:
+        store_secrets(machine, plan.cluster_secret)
+        if machine.restoring_file.exists():
+            discard_unfinished_restore(machine.data_dir)
+        machine.write(machine.restoring_file, plan.backup.digest)
+        restore_cluster(machine, plan.backup)
+        report(f"Restored {plan.backup.describe()}.")
     elif plan.ticket is not None and not plan.is_member:
         addresses = (address for node in plan.ticket.ticket.nodes for address in node.addresses)
         report(f"Joining the cluster at {', '.join(map(format_address, addresses))}.")
         await join_cluster(machine, plan.ticket, report)
     else:
-        store_secrets(machine)  # A restored node may have only the cluster secret.
+        if plan.is_restore:
+            report("An interrupted run has already restored the backup.")
+        store_secrets(machine, plan.cluster_secret)  # A node may have only the cluster secret.
 
     config = machine.config()
     config.validate()
@@ -129,11 +146,19 @@ async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Re
             await _check_cluster_flags(client, questions)
         await _warn_about_publishing(client, status["node_id"])
         dashboard, fingerprint = await _verify_dashboard(client, machine)
-        ticket = (await client.ticket(setup=True))["ticket"] if plan.new_cluster is not None else None
+        ticket = (await client.ticket(setup=True))["ticket"] if plan.is_first_node else None
         status = await client.status()  # By now, a new node has heard from the other members.
-    if (dns := status["dns"]) and dns["origins"]:
-        report(verification.query_origin((_connectable(dns["host"]), dns["port"]), dns["origins"][0]))
-    return RunningNode(status, dashboard, fingerprint, ticket)
+        pkarr_relay = None
+        if (dns := status["dns"]) and (origins := dns["origins"]):
+            report(verification.query_origin((_connectable(dns["host"]), dns["port"]), origins[0]))
+            # This comes last, so that no failure loses the token that it may create.
+            is_new = plan.new_cluster is not None
+            pkarr_relay = await relay.inspect(client, origins, _own_hosts(config), is_new=is_new)
+    return RunningNode(status, dashboard, fingerprint, ticket, pkarr_relay)
+
+
+def _own_hosts(config: ClusterBootstrapConfig) -> set[str]:
+    return {*config.https_hosts, *(host for host, _port in config.advertised_addresses(config.quic_port))}
 
 
 async def _verify_dashboard(client: NodeClient, machine: Machine) -> tuple[str, str | None]:
@@ -155,10 +180,15 @@ async def _check_cluster_flags(client: NodeClient, questions: Questions) -> None
     """Refuse flags that contradict the existing cluster, whose settings a repeated run never changes."""
     shared = {setting.name: setting.value for setting in (await client.config()).settings}
     changes = []
-    if questions.origin is not None:
-        origin = parse_origin(questions.origin)
-        if origin not in (shared["dns_server.origins"] or ()):
-            changes.append(f"origins {origin}")
+    origins = shared["dns_server.origins"] or ()
+    origin = next(iter(origins), "DOMAIN") if questions.origin is None else parse_origin(questions.origin)
+    if questions.origin is not None and origin not in origins:
+        changes.append(f"origins {origin}")
+    acme_domains = shared.get(relay.ACME_DOMAINS) or ()
+    if questions.acme and origin not in acme_domains:
+        changes.append(f"acme_domains {','.join([*acme_domains, origin])}")
+    elif questions.acme is False and acme_domains:
+        changes.append("acme_domains ''")
     if questions.open_publishing not in (None, shared["pkarr.open_publishing"]):
         changes.append(f"open_publishing {str(questions.open_publishing).lower()}")
     if changes:

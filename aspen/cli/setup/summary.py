@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
 from aspen.cli.common import Output
-from aspen.cli.setup.files import TOKEN_VARIABLE
+from aspen.cli.setup.files import SECRET_VARIABLE, TOKEN_VARIABLE
 from aspen.cli.setup.machine import BACKUP_TIMER, SERVICE, Machine, read_text
 from aspen.cli.setup.membership import missing_secrets
 from aspen.cli.setup.plan import Plan
+from aspen.cli.setup.relay import Relay
 from aspen.cli.setup.steps import RunningNode
 from aspen.cli.setup.verification import voter_ids
 from aspen.client.responses import ClusterStatus
+
+_DELEGATION_TTL_S: Final = 3_600
+_ENDPOINT: Final = """\
+  let pkarr: url::Url = "{url}".parse()?;
+  let builder = Endpoint::builder(presets::Minimal)
+      .address_lookup(PkarrPublisher::builder(pkarr.clone()))
+      .address_lookup(PkarrResolver::builder(pkarr))
+      .address_lookup(DnsAddressLookup::builder("{origin}".to_string()))
+      .relay_mode(default_relay_mode());"""
 
 
 def show_plan(output: Output, machine: Machine, plan: Plan) -> None:
@@ -22,7 +33,9 @@ def show_plan(output: Output, machine: Machine, plan: Plan) -> None:
         files[str(machine.config_file)] = plan.config_text
     if missing := missing_secrets(machine.config()):
         source = "generated" if plan.ticket is None else "from the cluster"
-        files[str(machine.environment_file)] = "".join(f"{name}=<{source}>\n" for name in missing)
+        sources = {SECRET_VARIABLE: "as given"} if plan.cluster_secret else {}
+        assignments = (f"{name}=<{sources.get(name, source)}>\n" for name in missing)
+        files[str(machine.environment_file)] = "".join(assignments)
     if not machine.certificate_file.exists() and str(machine.certificate_file) in plan.config_text:
         files |= {str(file): "<generated>\n" for file in (machine.certificate_file, machine.key_file)}
     units = [SERVICE, BACKUP_TIMER] if machine.has_service else []
@@ -31,12 +44,21 @@ def show_plan(output: Output, machine: Machine, plan: Plan) -> None:
     if (cluster := plan.new_cluster) is not None:
         publishing = "open" if cluster.open_publishing else "closed"
         lines.append(f"Would create a cluster with the origin {cluster.origin} and {publishing} publishing.")
+        if cluster.acme:
+            lines.append(f"Would serve https://{cluster.origin}/pkarr with a certificate from Let's Encrypt.")
+    elif plan.backup is not None:
+        lines.append(f"Would create a cluster from {plan.backup.describe()}.")
     elif not plan.is_member:
         lines.append("Would join the ticket's cluster.")
     if units:
         lines.append(f"Would enable and start {' and '.join(units)}.")
     lines.append("Nothing was changed.")
-    document = {"files": files, "new_cluster": msgspec.to_builtins(cluster), "units": units}
+    document = {
+        "files": files,
+        "new_cluster": msgspec.to_builtins(cluster),
+        "restore": plan.backup and str(plan.backup.file),
+        "units": units,
+    }
     output.show(document, "\n".join(lines))
 
 
@@ -44,6 +66,7 @@ def show_result(output: Output, machine: Machine, plan: Plan, node: RunningNode 
     """`node` is None if the operator has yet to start it."""
     config = machine.config()
     token = None if plan.is_repeated else config.admin_token
+    relay = None if node is None else node.relay
     document = {
         "node_id": config.node_id,
         "token": token,
@@ -51,9 +74,11 @@ def show_result(output: Output, machine: Machine, plan: Plan, node: RunningNode 
         "fingerprint": node and node.fingerprint,
         "ticket": node and node.ticket,
         "voters": node and len(voter_ids(node.status)),
+        "relay_url": relay and _relay_url(relay),
+        "delegation": relay and [record._asdict() for record in relay.delegation],
         "run_command": None if machine.has_service else machine.run_command(),
     }
-    lines = _how_to_run(machine) if node is None else _describe(machine, node, token)
+    lines = _how_to_run(machine) if node is None else _describe(machine, plan, node, token)
     output.show(document, "\n".join(["", *lines]))
 
 
@@ -64,11 +89,14 @@ def _how_to_run(machine: Machine) -> Iterator[str]:
     yield from _describe_backups(machine)
 
 
-def _describe(machine: Machine, node: RunningNode, token: str | None) -> Iterator[str]:
+def _describe(machine: Machine, plan: Plan, node: RunningNode, token: str | None) -> Iterator[str]:
     yield f"Dashboard:    {node.dashboard}"
     if node.fingerprint is not None:
         yield f"Fingerprint:  {node.fingerprint}"
-    yield f"Token:        {token or f'see {TOKEN_VARIABLE} in {machine.environment_file}'}\n"
+    yield f"Token:        {token or f'see {TOKEN_VARIABLE} in {machine.environment_file}'}"
+    if node.relay is not None:
+        yield from _describe_relay(node.relay, shows_endpoint=plan.ticket is None)
+    yield ""
     yield from _describe_backups(machine)
     yield from _describe_members(node.status)
     if node.ticket is not None:
@@ -76,6 +104,26 @@ def _describe(machine: Machine, node: RunningNode, token: str | None) -> Iterato
         yield f"\n  aspen setup --join {node.ticket}"
     else:
         yield "\nTo add a machine, pass the output of `aspen cluster ticket --setup` to `aspen setup --join`."
+
+
+def _relay_url(relay: Relay) -> str:
+    return f"{relay.url}/{relay.token or '<token>'}" if relay.is_private else relay.url
+
+
+def _describe_relay(relay: Relay, *, shows_endpoint: bool) -> Iterator[str]:
+    yield f"Relay:        {_relay_url(relay)}"
+    if relay.token is not None:
+        yield "              The URL lets its holders publish, and isn't shown again."
+    elif relay.is_private:
+        yield "              Use an existing token, or run `aspen token create NAME --write relay`."
+    if relay.delegation:
+        yield "\nThe parent zone needs exactly these records. The certificate then follows by itself.\n"
+        width = max(len(record.name) for record in relay.delegation)
+        for name, rrtype, value in relay.delegation:
+            yield f"  {name:{width}}  {_DELEGATION_TTL_S}  {rrtype:4}  {value}"
+    if shows_endpoint:
+        yield "\nBuild iroh endpoints like this:\n"
+        yield _ENDPOINT.format(url=_relay_url(relay), origin=relay.origin)
 
 
 def _describe_backups(machine: Machine) -> Iterator[str]:

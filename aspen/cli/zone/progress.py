@@ -59,7 +59,9 @@ def export_progress(
 
 def _for_reading(nodes: Nodes) -> Nodes:
     """Return the same nodes, without the state that the command keeps about its writes."""
-    return Nodes(nodes.as_json, nodes.addrs, nodes.token)
+    same = Nodes(nodes.as_json, nodes.listed_addrs, nodes.token)
+    same.targets = nodes.targets
+    return same
 
 
 @contextmanager

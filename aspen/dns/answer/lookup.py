@@ -2,8 +2,9 @@
 
 - `locate` selects the source of a name: a pkarr packet or a zone. A pkarr origin is a domain under which
   public keys are served. If the label directly below an origin is a public key, the name belongs to that
-  key's packet. Zones are not consulted in that case, so the most common query costs a single read. Any other
-  name belongs to the closest enclosing zone or origin, possibly with synthesized records (see `layers`).
+  key's packet, so the most common query costs a single read. Only if there is no packet can the origin's
+  zone stand in for it (see `find_zone_of_key`). Any other name belongs to the closest enclosing zone or
+  origin, possibly with synthesized records (see `layers`).
   An origin that its zone governs (see `origin`) exists only for the clients for which that zone does.
 - `belongs_upstream` decides whether a name is left to a resolver, for clients that may use forwarding.
 - `search` looks up a name in one zone, including wildcards (RFC 4592).
@@ -389,7 +390,20 @@ def differs_outside(context: AnswerContext, name: bytes, source: PacketLocation 
     if isinstance(source, PacketLocation):
         return source.public_key in context.members.blocks
     apex = source.apex
-    return apex in context.origins and (is_service_name(name, apex) or name in context.members.names(apex))
+    if apex not in context.origins:
+        return False
+    return (
+        is_service_name(name, apex)
+        or name in context.members.names(apex)
+        or is_relay_name(context, source, name)
+    )
+
+
+def is_relay_name(context: AnswerContext, zone: ServedZone, name: bytes) -> bool:
+    """Return True if a lower-cased name has the addresses of the ready members."""
+    if zone.apex not in context.origins:
+        return False
+    return bool(context.members.addresses_at(zone.base, name, zone.base.node(name)))
 
 
 def has_query_acl(zone: ZoneReader) -> bool:
@@ -407,6 +421,17 @@ def get_answer_block(context: AnswerContext, public_key: bytes) -> bytes | None:
     """
     block = context.packets.packet_answers(public_key)
     return context.members.blocks.get(public_key) if block is None else block
+
+
+def find_zone_of_key(context: AnswerContext, origin: bytes, key_name: bytes) -> ZoneReader | None:
+    """Return the origin's zone if it has records at or below the lower-cased name `<key>.<origin>`.
+
+    They are served while the key has no packet, which only the key's holder can change.
+    """
+    if not context.zones.has(origin):
+        return None
+    zone = context.zones.find(origin)
+    return None if zone is None or zone.apex != origin or zone.node(key_name) is None else zone
 
 
 def find_in_packet(block: bytes | None, relative: bytes, qtype: int) -> PrecomputedAnswer | None:
@@ -904,14 +929,32 @@ class _Resolver:
                 return None
         block = get_answer_block(self._context, source.public_key)
         online = self._online_zones.get(source.origin.name)
+        key_name = canonical[source.key_offset :]
+        zone = find_zone_of_key(self._context, source.origin.name, key_name) if block is None else None
+        if zone is not None:
+            return self._resolve_below_key(ServedZone(zone), source.origin, online, name, canonical)
         if online is None:
             return self._resolve_in_packet(source, block, name, canonical, name[source.key_offset :])
         step = OnlineSigningStep(self.resolution, online, name, self._qtype)
-        key_name = canonical[source.key_offset :]
         next_name = self._resolve_in_packet(source, block, name, canonical, key_name)
         if self._dnssec_ok:
             step.sign_from_packet(source.origin, block, key_name)
             self._use_compact_denial()
+        return next_name
+
+    def _resolve_below_key(
+        self, zone: ServedZone, origin: Origin, online: OnlineZone | None, name: bytes, canonical: bytes
+    ) -> bytes | None:
+        """Perform one step in the zone that stands in for a key's packet."""
+        self._validity.limit_to_name()
+        if not self._enter_zone(zone):
+            return None
+        if online is None or not self._dnssec_ok:
+            return self._resolve_in_zone(zone, name, canonical, origin)
+        step = OnlineSigningStep(self.resolution, online, name, self._qtype)
+        next_name = self._resolve_in_zone(zone, name, canonical, origin)
+        step.sign_from_zone(zone)
+        self._use_compact_denial()
         return next_name
 
     def _use_compact_denial(self) -> None:
@@ -927,7 +970,7 @@ class _Resolver:
     ) -> bytes | None:
         """Perform one step in a zone, and return the next name to look up, if any.
 
-        `origin` is set if the zone is a pkarr packet. Negative answers then use the origin's SOA.
+        `origin` is set for a name under a public key. Negative answers then use the origin's SOA.
         """
         resolution = self.resolution
         result = search(zone, canonical, self._qtype)

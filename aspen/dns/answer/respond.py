@@ -34,6 +34,7 @@ from aspen.dns.answer.lookup import (
     belongs_upstream,
     find_in_packet,
     find_rule,
+    find_zone_of_key,
     get_answer_block,
     locate,
     resolve,
@@ -319,6 +320,8 @@ def _answer_precomputed(request: Request, context: AnswerContext, source: Packet
     if origin.governing_settings is not None or (dnssec_ok and origin.name in context.online.zones):
         return None
     block = get_answer_block(context, source.public_key)
+    if block is None and find_zone_of_key(context, origin.name, query.name[source.key_offset :]) is not None:
+        return None
     stored = find_in_packet(block, query.name[: source.key_offset], query.qtype)
     if stored is None or stored.outcome is Outcome.CNAME:
         return None

@@ -1,10 +1,13 @@
 """Serves registered services in DNS, under `service.<origin>`.
 
 - `web.service.<origin>` has A, AAAA and SRV records for all healthy instances of `web`.
-- `blue.web.service.<origin>` is the same, restricted to instances with the tag `blue`.
-- `_web._tcp.service.<origin>` and `_web._udp.service.<origin>` have only the SRV records (RFC 2782).
+- `blue.web.service.<origin>` is the same, restricted to instances with the tag `blue`. A tag such as `v1.2`
+  takes several labels.
+- `_web._blue.service.<origin>` has only the SRV records for that tag (RFC 2782). The protocols `_tcp` and
+  `_udp` select all instances, unless some instance has the protocol as a tag. That instance needn't be
+  healthy, or else its failure would publish the ports of the other protocol.
 - `<id>.id.web.service.<origin>` has the addresses of one instance. It is the target of that instance's SRV
-  record.
+  record. If the ID isn't a host name label, `_instance_label` derives one.
 
 Records in a stored zone take precedence.
 
@@ -15,10 +18,10 @@ go, and the RRset needs only one signature. `lookup` rotates the records of each
 
 from __future__ import annotations
 
-from bisect import bisect_left
+import re
 from collections.abc import Iterable, Mapping, Sequence
+from hashlib import sha256
 from ipaddress import ip_address
-from operator import attrgetter
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
@@ -27,22 +30,25 @@ from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
-from aspen.limits import SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
-from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance
+from aspen.limits import DNS_LABEL_BYTES, SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
+from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance, is_label
 
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
 _INSTANCES_LABEL: Final = INSTANCES_LABEL.encode()
 _SRV: Final = Struct(">HHH")  # Priority, weight, port.
 _PRIORITY: Final = 1
+_PUNCTUATION: Final = re.compile(r"[^a-z0-9]+")
+_DIGEST_CHARS: Final = 10
 
 
 class Instance(NamedTuple):
     """A service instance with its RDATA, which is encoded once rather than for every answer."""
 
-    name: str
-    """The instance ID."""
-    tags: tuple[str, ...]
+    label: bytes
+    """The label that stands for the instance's ID."""
+    tags: tuple[bytes, ...]
+    """In lower case."""
     passing: bool
     """True if the instance is healthy."""
     ttl_s: int
@@ -60,14 +66,28 @@ def encode_instance(name: str, instance: ServiceInstance) -> Instance:
         AAAA: tuple(address for address in packed if len(address) == 16),
     }
     port = instance.port
-    srv = _SRV.pack(_PRIORITY, instance.weight, port) + _label(name.encode()) if port else b""
-    return Instance(name, instance.tags, instance.passing, instance.ttl_s, addresses, srv)
+    label = _instance_label(name).encode()
+    srv = _SRV.pack(_PRIORITY, instance.weight, port) + _label(label) if port else b""
+    # A tag with an asterisk could act as a wildcard, so it has no name in DNS.
+    tags = tuple([tag.encode().lower() for tag in instance.tags if "*" not in tag])
+    return Instance(label, tags, instance.passing, instance.ttl_s, addresses, srv)
+
+
+def _instance_label(instance_id: str) -> str:
+    """Return a host name label for an ID, because resolvers discard SRV targets with other characters.
+
+    The digest keeps IDs such as `web:1` and `web.1` apart.
+    """
+    if is_label(instance_id):
+        return instance_id
+    digest = sha256(instance_id.encode()).hexdigest()[:_DIGEST_CHARS]
+    return _PUNCTUATION.sub("-", f"{instance_id}-{digest}")[-DNS_LABEL_BYTES:].lstrip("-")
 
 
 class Instances:
     """The instances of one service."""
 
-    __slots__ = ("_all", "_tagged", "nodes", "passing", "version")
+    __slots__ = ("_all", "_tagged", "by_label", "nodes", "passing", "version")
 
     def __init__(self, instances: Sequence[Instance] = ()) -> None:
         """`instances` must be sorted by ID."""
@@ -75,14 +95,15 @@ class Instances:
         self.version = object()
         """Identifies these instances for a cache, without keeping them in memory."""
         self.passing = [instance for instance in instances if instance.passing]
-        self._tagged: dict[str, list[Instance]] | None = None
+        self.by_label = {instance.label: instance for instance in instances}
+        self._tagged: dict[bytes, list[Instance]] | None = None
         self.nodes: dict[tuple[bytes, bytes], Node] = {}
         """A cache of the records for these instances, by origin and tag. The tag is empty for all of them."""
 
     def __bool__(self) -> bool:
         return bool(self._all)
 
-    def tagged(self, tag: str) -> Sequence[Instance] | None:
+    def tagged(self, tag: bytes) -> Sequence[Instance] | None:
         """Return the healthy instances with a tag, or None if no instance has the tag, healthy or not."""
         if self._tagged is None:
             self._tagged = {}
@@ -93,9 +114,10 @@ class Instances:
                         healthy.append(instance)
         return self._tagged.get(tag)
 
-    def find(self, name: str) -> Instance | None:
-        index = bisect_left(self._all, name, key=attrgetter("name"))
-        return self._all[index] if index < len(self._all) and self._all[index].name == name else None
+    def has_tag_below(self, suffix: bytes) -> bool:
+        """Return True if a tag ends with these labels, as `v1.2` does with `2`."""
+        ending = b"." + suffix
+        return any(tag.endswith(ending) for instance in self._all for tag in instance.tags)
 
 
 class Registry(Protocol):
@@ -137,35 +159,43 @@ class ServiceNames:
         Return None if the name doesn't exist, and an empty node if it exists without records.
         """
         relative = owner[: len(owner) - len(_SERVICE) - len(origin)]
-        labels_from_right = split_labels(relative + b"\x00")[::-1]
-        match labels_from_right:
-            case []:
-                return {}
-            case [protocol] if protocol in _PROTOCOLS:
-                return {}
-            case [protocol, service] if protocol in _PROTOCOLS:
-                if not service.startswith(b"_"):
-                    return None
-                instances = self._instances(service[1:])
-                if not instances:
-                    return None
-                node = _service_node(instances, service[1:], origin) or {}
-                return {SRV: node[SRV]} if SRV in node else {}
-            case [service]:
-                instances = self._instances(service)
-                return _service_node(instances, service, origin) if instances else None
-            case [service, selector] if selector == _INSTANCES_LABEL:
-                return {} if self._instances(service) else None
-            case [service, selector]:
-                return _service_node(self._instances(service), service, origin, tag=selector)
-            case [service, selector, name] if selector == _INSTANCES_LABEL:
-                instance = self._instances(service).find(name.decode("latin-1"))
-                if instance is None:
-                    return None
+        labels = split_labels(relative + b"\x00")
+        if not labels:
+            return {}
+        service = labels.pop()
+        if service.startswith(b"_"):
+            return self._rfc2782_node(labels, service, origin)
+        instances = self._instances(service)
+        if not instances:
+            return None
+        if labels == [_INSTANCES_LABEL]:
+            return {}
+        if len(labels) == 2 and labels[1] == _INSTANCES_LABEL:
+            instance = instances.by_label.get(labels[0])
+            if instance is not None:
                 addresses = instance.addresses.items() if instance.passing else ()
                 return {rrtype: RRset(instance.ttl_s, rdatas) for rrtype, rdatas in addresses if rdatas}
-            case _:
-                return None
+        tag = b".".join(labels)
+        node = _service_node(instances, service, origin, tag)
+        # An ancestor of an existing name must exist too, or resolvers would stop there (RFC 8020).
+        return {} if node is None and instances.has_tag_below(tag) else node
+
+    def _rfc2782_node(self, labels: list[bytes], protocol: bytes, origin: bytes) -> Node | None:
+        """Like `node`, for the name `<labels>.<protocol>.service.<origin>`."""
+        if not labels:
+            return {}  # Some service may have this tag.
+        if len(labels) > 1 or not labels[0].startswith(b"_"):
+            return None
+        service = labels[0][1:]
+        instances = self._instances(service)
+        if not instances or protocol == b"_":
+            return None
+        node = _service_node(instances, service, origin, protocol[1:])
+        if node is None and protocol in _PROTOCOLS:
+            node = _service_node(instances, service, origin)
+        if node is None:
+            return None
+        return {SRV: node[SRV]} if SRV in node else {}
 
 
 def _service_node(instances: Instances, service: bytes, origin: bytes, tag: bytes = b"") -> Node | None:
@@ -175,7 +205,7 @@ def _service_node(instances: Instances, service: bytes, origin: bytes, tag: byte
     """
     node = instances.nodes.get((origin, tag))
     if node is None:
-        passing = instances.tagged(tag.decode("latin-1")) if tag else instances.passing
+        passing = instances.tagged(tag) if tag else instances.passing
         if passing is None:
             return None
         if len(instances.nodes) >= SERVICE_CACHE_NODES:

@@ -31,7 +31,7 @@ from typing import Final
 
 from aspen.base.native import i64, mypyc_attr
 from aspen.base.z32 import KEY_CHARS, decode_key
-from aspen.dns.answer.lookup import AnswerContext, find_in_packet
+from aspen.dns.answer.lookup import AnswerContext, find_in_packet, find_zone_of_key
 from aspen.dns.answer.packet_answers import Outcome
 from aspen.dns.answer.validity import Reach, Validity
 from aspen.dns.cache.dependencies import Both, Changes, Dependency, OnPacket, OnSettings, Reads
@@ -171,7 +171,10 @@ class ReplyCache:
         except IdentityError:
             return None
         published = self._read_packet(public_key)
-        block = lookup.groups.context.members.blocks.get(public_key) if published is None else published
+        context = lookup.groups.context
+        block = context.members.blocks.get(public_key) if published is None else published
+        if block is None and find_zone_of_key(context, origin, name[key_offset:]) is not None:
+            return None
         answer = find_in_packet(block, name[:key_offset], lookup.query.qtype)
         if answer is None or answer.outcome is Outcome.CNAME:
             return None

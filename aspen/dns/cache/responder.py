@@ -55,6 +55,8 @@ class Responder:
         self.outcome = Outcome.LOOKED_UP
         self.view_table = NO_VIEWS
         """The views with which the last batch was answered."""
+        self.epoch = 0
+        """Changes with the first batch that sees other zones, views, origins or members."""
         self._is_notified = is_notified
         self._is_in_batch = False
         self._allowed_clients = context.policy.allowed_clients
@@ -103,6 +105,7 @@ class Responder:
             self._zones_version = zones_version
             self._governing_settings = [origin.governing_settings for origin in context.origins.values()]
             changes.zones_at = changes.now
+            self.epoch += 1
         # These rarely change, and can affect any reply.
         circumstances = (
             self.view_table,
@@ -126,6 +129,7 @@ class Responder:
         self._is_in_batch = False
 
     def _clear(self) -> None:
+        self.epoch += 1
         self.cache.entries.clear()
         self._subnets.clear()
         self._groups.clear()

@@ -18,11 +18,11 @@ from enum import StrEnum
 from typing import Final
 
 import msgspec
-from aiohttp import web
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
 from aspen.dns.wire.name import name_to_text
 from aspen.http.server.errors import json_response
+from aspen.http.server.reply import Reply, Response
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import admin as operations
 from aspen.problems.report import Code, Observation
@@ -142,11 +142,11 @@ def add_health(
         health = get_health()
         return msgspec.structs.replace(health, checks=tuple(check_for(call, each) for each in health.checks))
 
-    async def healthz(call: Call) -> web.StreamResponse:
+    async def healthz(call: Call) -> Response:
         health = health_for(call)
         return _health_response(_probe_body(health), health.alive, "unhealthy")
 
-    async def readyz(call: Call) -> web.StreamResponse:
+    async def readyz(call: Call) -> Response:
         health = health_for(call)
         is_ok = health.answers if call.query.get("for") == "dns" else health.ready
         if call.query.get("promoted") and health.awaits_promotion:
@@ -155,7 +155,7 @@ def add_health(
             is_ok = False
         return _health_response(_probe_body(health), is_ok, "not_ready")
 
-    async def checks(call: Call) -> web.StreamResponse:
+    async def checks(call: Call) -> Response:
         health = health_for(call)
         is_ok = health.state is not HealthState.UNHEALTHY
         results = tuple(check.result() for check in health.checks)
@@ -178,7 +178,7 @@ def _probe_body(health: Health) -> ProbeResponse:
     return ProbeResponse(health.state, health.ready, health.reasons)
 
 
-def _health_response(report: ProbeResponse, is_ok: bool, error_code: str) -> web.Response:
+def _health_response(report: ProbeResponse, is_ok: bool, error_code: str) -> Reply:
     body = msgspec.structs.asdict(report)
     if not is_ok:
         body |= {"error": error_code, "reason": "; ".join(report.reasons) or error_code.replace("_", " ")}
@@ -186,8 +186,8 @@ def _health_response(report: ProbeResponse, is_ok: bool, error_code: str) -> web
 
 
 def add_metrics(router: Router, render: Callable[[Caller], Awaitable[bytes]]) -> None:
-    async def get(call: Call) -> web.StreamResponse:
+    async def get(call: Call) -> Response:
         headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store"}
-        return web.Response(body=await render(call.caller), headers=headers)
+        return Reply(body=await render(call.caller), headers=headers)
 
     router.add({operations.METRICS: get})

@@ -11,12 +11,12 @@ from functools import partial
 from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.errors import HttpError
 from aspen.http.permissions import ALL_ZONES, may_know, zone_resource
 from aspen.http.server.errors import json_response
+from aspen.http.server.reply import Reply
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations.problems import PROBLEMS, ProblemList
 from aspen.operations.registry import service_key
@@ -32,7 +32,7 @@ _PUBLIC_CODES: Final = frozenset(
 
 
 def add_problems(router: Router, survey: Callable[[], Awaitable[Survey]], zones: LmdbZones) -> None:
-    async def get(call: Call) -> ProblemList | web.StreamResponse:
+    async def get(call: Call) -> ProblemList | Reply:
         listed = list_for(call.caller, await survey(), zones)
         if not (listed.problems and call.query.get("fail")):
             return listed

@@ -14,10 +14,10 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
-from aiohttp import web
-
 from aspen.errors import HttpError
-from aspen.http.server.listeners import DASHBOARD_PATH
+from aspen.http.server.dispatch import DASHBOARD_PATH
+from aspen.http.server.reply import Reply, Response
+from aspen.http.server.request import has_cached
 from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation, PathParameter, Permission
 
@@ -59,19 +59,19 @@ def add_dashboard(router: Router) -> None:
             body = entry.read_bytes()
             files[name] = body, blake2b(body, digest_size=12).hexdigest(), media_type
 
-    async def redirect(call: Call) -> web.StreamResponse:
+    async def redirect(call: Call) -> Response:
         """Add the trailing slash, because the page's links are relative to `/ui/`."""
-        return web.Response(status=308, headers={**_HEADERS, "Location": "ui/"})
+        return Reply(status=308, headers={**_HEADERS, "Location": "ui/"})
 
-    async def get(call: Call, name_untrusted: str) -> web.StreamResponse:
+    async def get(call: Call, name_untrusted: str) -> Response:
         name = name_untrusted or INDEX
         if name not in files:
             raise HttpError(404, "not_found", "no such dashboard file")
         body, etag, media_type = files[name]
         headers = {**_HEADERS, "ETag": f'"{etag}"'}
-        if any(tag.value in (etag, "*") for tag in call.request.if_none_match or ()):
-            return web.Response(status=304, headers=headers)
-        return web.Response(body=body, headers={**headers, "Content-Type": media_type})
+        if has_cached(call.request, headers["ETag"]):
+            return Reply(status=304, headers=headers)
+        return Reply(body=body, headers={**headers, "Content-Type": media_type})
 
     page_operation = partial(Operation, right=Permission.PAGE, tag="ui")
     redirect_operation = page_operation(

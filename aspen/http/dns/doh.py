@@ -19,8 +19,8 @@ from functools import partial
 from typing import Any, Final
 
 import lmdb
-from aiohttp import web
 
+from aspen.base.eventual import Eventual, then
 from aspen.base.networks import packed_address
 from aspen.dns.answer.lookup import (
     AnswerContext,
@@ -36,12 +36,18 @@ from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read
 from aspen.errors import DnsWireError, HttpError, InputError, StorageError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.errors import json_response
+from aspen.http.server.exchange import Request
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.listeners import HttpServer
+from aspen.http.server.reply import Reply
 from aspen.http.server.request import Query, bad_query, freshness_headers, read_body
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.service import Request
-from aspen.limits import DNS_TCP_MESSAGE_BYTES, DOH_MAX_AGE_S
+from aspen.limits import (
+    DNS_TCP_MESSAGE_BYTES,
+    DOH_MAX_AGE_S,
+    DOH_REMEMBERED_REPLIES,
+    DOH_REMEMBERED_REPLY_BYTES,
+)
 from aspen.nameserver.connection_answers import MessageAnswers
 from aspen.operations import (
     BINARY,
@@ -130,30 +136,33 @@ class DohRoutes:
         self._client = client
         self._http = http
         self._proposer = proposer
+        self._remembered: dict[bytes, str] = {}
+        """The `Cache-Control` of recent replies, which holds for one epoch of the responder."""
+        self._remembered_epoch = 0
 
     def add_routes(self, router: Router) -> None:
         router.add({_GET: self.get, _POST: self.post, _RESOLVE: self.resolve})
 
-    async def get(self, call: Call) -> web.StreamResponse:
+    def get(self, call: Call) -> Eventual[Reply]:
         """Answer the query given by the `dns` parameter, or by `name` and `type`."""
         if "dns" not in call.query:
-            return await self.resolve(call)
+            return self.resolve(call)
         if "name" in call.query:
             raise bad_query("specify either dns or name, not both")
         message = decode_dns_parameter(call.query["dns"])
-        return await self._answer(call.request, message, (DNS_MESSAGE, DNS_JSON, JSON))
+        return self._answer(call.request, message, (DNS_MESSAGE, DNS_JSON, JSON))
 
-    async def post(self, call: Call) -> web.StreamResponse:
+    def post(self, call: Call) -> Eventual[Reply]:
         request = call.request
         media_type = request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
         if media_type != DNS_MESSAGE:
             raise HttpError(
                 415, "content_type", f"the body must be {DNS_MESSAGE}", headers={"Accept-Post": DNS_MESSAGE}
             )
-        message = await read_body(request, DNS_TCP_MESSAGE_BYTES)
-        return await self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON))
+        body = read_body(request, DNS_TCP_MESSAGE_BYTES)
+        return then(body, lambda message: self._answer(request, message, (DNS_MESSAGE, DNS_JSON, JSON)))
 
-    async def resolve(self, call: Call) -> web.StreamResponse:
+    def resolve(self, call: Call) -> Eventual[Reply]:
         request = call.request
         parameters = call.query
         content_type = parameters.get("ct")
@@ -161,32 +170,50 @@ class DohRoutes:
             raise bad_query(f"ct must be one of {', '.join(_CONTENT_TYPES)}")
         message = build_query_from_parameters(parameters)
         media_types = (_CONTENT_TYPES[content_type],) if content_type else (JSON, DNS_JSON, DNS_MESSAGE)
-        return await self._answer(request, message, media_types, quote_txt="rd" not in parameters)
+        return self._answer(request, message, media_types, quote_txt="rd" not in parameters)
 
-    async def _answer(
+    def _answer(
         self, request: Request, message: bytes, media_types: tuple[str, ...], *, quote_txt: bool = True
-    ) -> web.StreamResponse:
+    ) -> Eventual[Reply]:
         """Answer a DNS query, in whichever of `media_types` the `Accept` header prefers (default: the first).
 
         `quote_txt` is passed to `response_to_json`.
         """
-        media_type: str | None = media_types[0]
-        if len(media_types) > 1:
-            media_type = negotiate_media_type(request.headers.get("Accept"), media_types)
+        accept = request.headers.get("Accept") if len(media_types) > 1 else None
+        media_type = negotiate_media_type(accept, media_types)
         if media_type is None:
             raise HttpError(406, "not_acceptable", f"supported response types: {', '.join(media_types)}")
         headers = freshness_headers(self._proposer)
         peer = self._client.socket_address(request, expects_proxy=self._expects_proxy(request))
-        had_views = self._has_views()
-        reply = await self._answers.answer_with_wait(message, packed_address(peer), peer)
+        answer = self._answers.answer_with_wait(message, packed_address(peer), peer)
+        headers["Vary"] = "Accept"
+        headers["Content-Type"] = media_type
+        had_views = not self._answers.responder.view_table.is_empty
+        if isinstance(answer, bytes) and len(answer) <= DOH_REMEMBERED_REPLY_BYTES:
+            return _response(answer, self._remembered_cache_control(answer, had_views), headers, quote_txt)
+        return then(answer, lambda reply: self._respond(reply, had_views, headers, quote_txt))
+
+    def _respond(
+        self, reply: bytes | None, had_views: bool, headers: dict[str, str], quote_txt: bool
+    ) -> Reply:
         if reply is None:
             raise HttpError(400, "bad_message", "the message is not a DNS query")
-        # The first view may have been created, or the last one deleted, while the query was being answered.
-        cache_control = _cache_control(reply, depends_on_client=had_views or self._depends_on_client(reply))
-        headers |= {"Cache-Control": cache_control, "Vary": "Accept", "Content-Type": media_type}
-        if media_type == DNS_MESSAGE:
-            return web.Response(body=reply, headers=headers)
-        return json_response(response_to_json(reply, quote_txt=quote_txt), headers=headers)
+        return _response(reply, self._cache_control(reply, had_views), headers, quote_txt)
+
+    def _cache_control(self, reply: bytes, had_views: bool) -> str:
+        # `had_views` is what the responder last saw. The views may have changed while the query waited.
+        return _cache_control(reply, depends_on_client=had_views or self._depends_on_client(reply))
+
+    def _remembered_cache_control(self, reply: bytes, had_views: bool) -> str:
+        """Like `_cache_control`, which costs more than a cached answer, for the responder's last reply."""
+        epoch = self._answers.responder.epoch
+        if epoch != self._remembered_epoch or len(self._remembered) >= DOH_REMEMBERED_REPLIES:
+            self._remembered_epoch = epoch
+            self._remembered.clear()
+        key = reply[wire.ID_BYTES :]
+        if key not in self._remembered:
+            self._remembered[key] = self._cache_control(reply, had_views)
+        return self._remembered[key]
 
     def _expects_proxy(self, request: Request) -> bool:
         """Return True on the admin listener, whose proxy is set up for the dashboard, and not for DNS.
@@ -211,6 +238,13 @@ class DohRoutes:
             return self._has_views() or any(_is_restricted(context, name) for name in _names_in(reply))
         except (StorageError, lmdb.Error):
             return True
+
+
+def _response(reply: bytes, cache_control: str, headers: dict[str, str], quote_txt: bool) -> Reply:
+    headers["Cache-Control"] = cache_control
+    if headers["Content-Type"] == DNS_MESSAGE:
+        return Reply(reply, 200, headers)
+    return json_response(response_to_json(reply, quote_txt=quote_txt), headers=headers)
 
 
 def _names_in(reply: bytes) -> set[bytes]:
@@ -323,13 +357,14 @@ def negotiate_media_type(accept_untrusted: str | None, offers: Sequence[str]) ->
         ranges.setdefault(media_range, q_value)
     if _JAVASCRIPT in ranges:
         ranges.setdefault(DNS_JSON, ranges[_JAVASCRIPT])
+    quality = partial(_quality, ranges)
+    return max([offer for offer in offers if quality(offer) > 0], key=quality, default=None)
 
-    def quality(offer: str) -> float:
-        """Return the q-value of the most specific media range that matches the offer."""
-        matching_ranges = offer, offer.partition("/")[0] + "/*", "*/*"
-        return next((ranges[media_range] for media_range in matching_ranges if media_range in ranges), 0.0)
 
-    return max((offer for offer in offers if quality(offer) > 0), key=quality, default=None)
+def _quality(ranges: dict[str, float], offer: str) -> float:
+    """Return the q-value of the most specific media range that matches an offer."""
+    matching_ranges = offer, offer.partition("/")[0] + "/*", "*/*"
+    return next((ranges[media_range] for media_range in matching_ranges if media_range in ranges), 0.0)
 
 
 def _parse_media_range(text: str) -> tuple[str, float]:

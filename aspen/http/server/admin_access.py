@@ -14,25 +14,22 @@ from __future__ import annotations
 import asyncio
 import hmac
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
 import lmdb
 import structlog
-from aiohttp import web
-from structlog.contextvars import bound_contextvars
 
+from aspen import limits
 from aspen.errors import ConfigError, HttpError, NotReady, StorageError
-from aspen.http.server.connection import Exchange, get_exchange
+from aspen.http.server.exchange import Exchange, Request
 from aspen.http.server.forwarded import find_proxy_header
 from aspen.http.server.operators import UNKNOWN_UID, Operators, connection_uid
-from aspen.http.server.request import split_request_target
 from aspen.http.server.routing import Caller
-from aspen.http.server.service import Request
 from aspen.http.server.sso import SsoHeaders, User
-from aspen.limits import ADMIN_DENIALS_LOGGED, TOKEN_CHECK_S
+from aspen.limits import ADMIN_DENIALS_LOGGED
 from aspen.operations import API_KEY, Operation, Permission
 
 log = structlog.get_logger("aspen.http")
@@ -59,6 +56,8 @@ class AdminGuard:
         self._operators = Operators()
         self.find_scoped_token: Callable[[bytes], Caller | None] = lambda _: None
         """Looks up a scoped token. The default finds none, and is replaced on nodes that are members."""
+        self.find_relay_token: Callable[[bytes], Caller | None] = lambda _: None
+        """Looks up a token for the pkarr relay, whose handlers check it themselves."""
         self.may_be_supplied_token: Callable[[bytes], bool] = lambda _: False
         """Recognizes the format of a scoped token whose secret a user has supplied."""
         self._sso: tuple[SsoHeaders, Callable[[User], Caller]] | None = None
@@ -112,7 +111,7 @@ class AdminGuard:
             if caller is None:
                 raise HttpError(401, "unauthorized", f"{API_KEY} is not a valid token", headers=_CHALLENGE)
             return caller
-        token = _sent_token(request)
+        token = sent_token(request)
         if token and (caller := self._check_token(token)) is not None:
             return caller
         is_scoped_token = _SCOPED_TOKEN.fullmatch(token) is not None or self.may_be_supplied_token(token)
@@ -161,7 +160,7 @@ class AdminGuard:
         """Require that a request without a token comes directly from a local administrator."""
         proxy_header = find_proxy_header(request.headers)
         if proxy_header is None:
-            uid = connection_uid(get_exchange(request))
+            uid = connection_uid(request.exchange)
             if self._operators.is_allowed(uid, monitored=operation.monitored):
                 return
             if logs_denial and uid != UNKNOWN_UID:
@@ -181,41 +180,31 @@ class AdminGuard:
             self._logged_denials.add(sender)
             log.warning("admin_request_denied", reason="no token, and not a local administrator", **fields)
 
-    async def run_with_token(
-        self, caller: Caller, exchange: Exchange, response: Awaitable[web.StreamResponse]
-    ) -> web.StreamResponse:
-        """Await a response, aborting the request if its token becomes invalid in the meantime.
-
-        Log entries written during the request name its scoped token or its user in the `access` field.
-        """
+    def watch(self, exchange: Exchange, caller: Caller) -> None:
+        """Abort a request that has to wait if its token becomes invalid before `unwatch` is called."""
         self._running_requests[exchange] = caller
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
-        try:
-            if not caller.is_scoped and caller.user is None:
-                return await response
-            with bound_contextvars(access=_logged_name(caller)):  # A field named `token` would be redacted.
-                return await response
-        finally:
-            self._running_requests.pop(exchange, None)
+            self._start_timer()
+
+    def unwatch(self, exchange: Exchange) -> None:
+        self._running_requests.pop(exchange, None)
+
+    def _start_timer(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(limits.TOKEN_CHECK_S, self._revalidate_tokens)
 
     def _revalidate_tokens(self) -> None:
         """Abort running requests whose token has been revoked or replaced, or has expired."""
         self._timer = None
         if self._running_requests:
-            self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
+            self._start_timer()
         for exchange, caller in tuple(self._running_requests.items()):
             if caller.is_valid is not None and not caller.is_valid():
                 reason = "token revoked or expired" if caller.user is None else "grant changed or revoked"
-                log.info("request_aborted", reason=reason, access=_logged_name(caller))
+                log.info("request_aborted", reason=reason, access=caller.logged_name)
                 exchange.abort()
 
 
-def _logged_name(caller: Caller) -> str:
-    return caller.name if caller.user is None else caller.author_name
-
-
-def _sent_token(request: Request) -> bytes:
+def sent_token(request: Request) -> bytes:
     """Return the token that the client has sent, which is empty if there is none."""
     token = request.headers.get(_TOKEN_HEADER, "")
     scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
@@ -242,8 +231,7 @@ def _is_cross_origin(request: Request) -> bool:
 
 
 def request_host(request: Request) -> str:
-    _, _, authority = split_request_target(request)
-    return authority or request.headers.get("Host") or ""
+    return request.authority or request.headers.get("Host") or ""
 
 
 @lru_cache(_HOST_CACHE_SIZE)

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
-from typing import Final, cast
+from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from aspen import errors
+from aspen.http.server.reply import Reply
 from aspen.operations import JSON
 
 DYNDNS_PATH: Final = "/nic/update"
@@ -24,12 +24,12 @@ _RETRY_AFTER: Final = {"Retry-After": "1"}
 _STATUSES_MAPPED_TO_422: Final = frozenset({400, 413, 424})
 
 
-def json_response(
-    value: object, *, status: int = 200, headers: Mapping[str, str] | None = None
-) -> web.Response:
+def json_response(value: object, *, status: int = 200, headers: Mapping[str, str] | None = None) -> Reply:
     """Return `value` as a JSON response. Bytes are encoded as base64 (RFC 4648 §4)."""
-    headers = {"Content-Type": JSON, **(headers or {})}
-    return web.Response(body=msgspec.json.encode(value), status=status, headers=headers)
+    all_headers = {"Content-Type": JSON}
+    if headers is not None:
+        all_headers.update(headers)
+    return Reply(msgspec.json.encode(value), status, all_headers)
 
 
 def _error_body(code: str, reason: str | errors.Message) -> dict[str, object]:
@@ -43,7 +43,7 @@ def problem(
     reason: str | errors.Message,
     headers: Mapping[str, str] | None = None,
     **details: object,
-) -> web.Response:
+) -> Reply:
     """Return an error response. A 503 includes `Retry-After`."""
     if status == 503:
         headers = {**_RETRY_AFTER, **(headers or {})}
@@ -60,42 +60,41 @@ def serialize_problem(status: int, code: str, reason: str) -> bytes:
     return head.encode() + body
 
 
-def to_powerdns_error(response: web.Response) -> web.Response:
+def to_powerdns_error(response: Reply) -> Reply:
     """Convert an error response to the PowerDNS format, `{"error": text}`.
 
     PowerDNS clients display the text only for status 422, so several other statuses are mapped to it.
     """
-    original = msgspec.json.decode(cast(bytes, response.body))
+    original = msgspec.json.decode(response.body)
     body = {"error": original["reason"]}
     record_errors = original.get("mistakes", ())
     if len(record_errors) > 1:
         body["errors"] = [error["reason"] for error in record_errors]
     response.body = msgspec.json.encode(body)
     if original["error"] == "no_operator":
-        response.set_status(401)
+        response.status = 401
     elif original["error"] == "no_right" or response.status in _STATUSES_MAPPED_TO_422:
-        response.set_status(422)
+        response.status = 422
     return response
 
 
-def to_dyndns_error(response: web.Response) -> web.Response:
+def to_dyndns_error(response: Reply) -> Reply:
     """Convert an error response to dyndns2: `911` if the client should try again, and `badagent` if not."""
-    if response.content_type != JSON:
+    if response.headers.get("Content-Type") != JSON:
         return response
-    reason: str = msgspec.json.decode(cast(bytes, response.body))["reason"]
+    reason: str = msgspec.json.decode(response.body)["reason"]
     response.headers[REASON_HEADER] = reason.encode("unicode_escape").decode()
-    response.content_type = "text/plain"
+    response.headers["Content-Type"] = "text/plain"
     response.body = b"911\n" if response.status >= 500 or response.status == 408 else b"badagent\n"
     return response
 
 
-def error_response(error: errors.AspenError) -> web.Response:
-    """Return the error response for an exception. Don't pass `InvariantViolation`, which indicates a bug."""
+def error_response(error: errors.AspenError) -> Reply:
+    """Return the error response for an exception. An `InvariantViolation` is raised again: it is a bug."""
     match error:
         case errors.HttpError():
             response = problem(error.status, error.code, error.message, error.headers, **error.details)
-            if error.close:
-                response.force_close()
+            response.closes = error.close
             return response
         case errors.StatusError():
             return problem(error.status, error.code, error.message, **error.details())

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from socket import AF_INET, AF_INET6, inet_pton
-from typing import Final
+from typing import Any, Final, cast
 
-from aiohttp import web
 from multidict import MultiMapping
 
 from aspen.base.networks import NO_ADDRESS, Networks, ProxyPeer
+from aspen.http.server.exchange import Request
 from aspen.limits import RATE_LIMIT_PEERS
 
 Address = IPv4Address | IPv6Address
@@ -29,7 +29,10 @@ _PROXY_HEADER: Final = re.compile(r"(forwarded$|via$|x-real-ip$|x-forwarded-)[a-
 
 def find_proxy_header(headers: MultiMapping[str]) -> re.Match[str] | None:
     """Return a match for the name of the first header that a proxy has added, or None if there is none."""
-    return next(filter(None, map(_PROXY_HEADER.match, headers)), None)
+    for name in headers:
+        if name[:1] in "FVXfvx" and (match := _PROXY_HEADER.match(name)):  # The first test is much faster.
+            return match
+    return None
 
 
 class ClientAddressResolver:
@@ -38,19 +41,13 @@ class ClientAddressResolver:
     def __init__(self, trusted: Networks = NO_ADDRESS) -> None:
         self._trusted = trusted
 
-    def from_request(self, request: web.BaseRequest) -> str:
+    def from_request(self, request: Request) -> str:
         """Return the client's IP address: the peer address, unless a trusted proxy reports another one."""
-        peer = request.transport.get_extra_info("peername") if request.transport is not None else None
-        if not isinstance(peer, tuple):
-            return "0.0.0.0"  # noqa: S104  (the connection is closed)
-        return self.from_headers(peer[0], request.headers)
-
-    def from_headers(self, host: str, headers: MultiMapping[str]) -> str:
-        """Return the client's IP address, given the peer address `host` and the request headers."""
+        host = request.exchange.host
         address = parse_address(host) if self._trusted else None
         if address is None or not self._trusts(address):
             return _unmap_ipv4(host)
-        for hop in _hops(headers):
+        for hop in _hops(request.headers):
             hop_address = parse_address(hop)
             if hop_address is None:  # The hop is "unknown", obfuscated or malformed: use the proxy's address.
                 break
@@ -59,28 +56,29 @@ class ClientAddressResolver:
                 break
         return str(address)
 
-    def socket_address(self, request: web.BaseRequest, *, expects_proxy: bool) -> tuple[str, int]:
+    def socket_address(self, request: Request, *, expects_proxy: bool) -> tuple[Any, ...]:
         """Return the client for views and ACLs. It is a `ProxyPeer` if the address may be a proxy's.
 
-        With `expects_proxy`, that also applies to a request without any header from a proxy.
+        With `expects_proxy`, that also applies to a request without any header from a proxy. The type has no
+        fixed length, because compiled code would turn a `ProxyPeer` into a plain tuple.
         """
         host = self.from_request(request)
         is_direct = not expects_proxy and find_proxy_header(request.headers) is None
         port = 0  # The client's port is unknown.
-        return (host, port) if is_direct or self._names_client(request) else ProxyPeer(host, port)
+        if is_direct or self._names_client(request):
+            return host, port
+        peer: object = ProxyPeer(host, port)
+        return cast("tuple[Any, ...]", peer)
 
-    def _names_client(self, request: web.BaseRequest) -> bool:
+    def _names_client(self, request: Request) -> bool:
         """Return True if the headers agree on the client, and only trusted proxies have written them."""
         headers = request.headers
-        peer = request.transport.get_extra_info("peername") if request.transport is not None else None
-        if not isinstance(peer, tuple):
-            return False
         hops = [parse_address(hop) for hop in _hops(headers)]
         if "X-Forwarded-For" in headers and hops != [parse_address(hop) for hop in _listed_hops(headers)]:
             return False  # The proxy has written one header and passed on the other, which may be forged.
         if any(parse_address(text) not in hops for text in headers.getall("X-Real-IP", ())):
             return False  # The same applies to a proxy that writes only this header.
-        *proxies, client = [parse_address(peer[0]), *hops]
+        *proxies, client = [parse_address(request.exchange.host), *hops]
         return client is not None and all(proxy is not None and self._trusts(proxy) for proxy in proxies)
 
     def _trusts(self, address: Address) -> bool:

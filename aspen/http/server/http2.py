@@ -2,11 +2,11 @@
 
 iroh endpoints and browsers prefer HTTP/2, and DoH clients such as kdig and dig require it (RFC 8484 §5.2).
 
-    socket ──► Http2Connection ──► Http2Stream ──► HttpConnection ──► handler
-               (http2_framing.py)  (http2_messages.py)
+    socket ──► Http2Connection ──► Http2Stream ──┬── a small, complete request ──┬──► dispatch.py
+                                                 └──► HttpConnection ────────────┘
 
-Each stream acts as the transport of a separate HTTP/1.1 connection, which serves one request. Both protocols
-therefore share the parser, the limits, the PUT fast path and every error message.
+For a stream or a large body, the `Http2Stream` acts as the transport of a separate HTTP/1.1 connection, which
+serves that one request. Both protocols therefore share the limits and every error message.
 
 A connection ends gracefully when the client sends GOAWAY, the node stops, or the client cancels too many
 requests: the server sends GOAWAY, refuses new streams, completes the open ones, and then closes.
@@ -17,6 +17,7 @@ This module is compiled with mypyc, so its classes implement asyncio's interface
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any, Final, cast
 
 import structlog
@@ -24,10 +25,12 @@ import structlog
 from aspen import limits as defaults
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.progress_timer import ProgressTimer, watch_reader
-from aspen.http.server.connection import HttpConnection, SingleRequestConnection, serialize_response
+from aspen.http.server.connection import SingleRequestConnection
 from aspen.http.server.errors import problem
+from aspen.http.server.exchange import Exchange
 from aspen.http.server.http2_framing import Data, ErrorCode, Event, Framer, FramingError, Headers, Reset
 from aspen.http.server.http2_messages import MalformedRequest, RequestTranslator, ResponseTranslator
+from aspen.http.server.reply import Reply
 from aspen.http.server.service import SERVER_NAME, HttpService
 
 log = structlog.get_logger("aspen.http")
@@ -48,7 +51,7 @@ class Http2Connection:
         self._sending_streams: dict[int, Http2Stream] = {}
         """The streams that have data to send, in round-robin order."""
         self._flush_scheduled = False
-        self._idle_since = self.loop.time()
+        self._idle_since = time.monotonic()
         """When the last stream ended."""
         self._awaiting_head_since: float | None = self._idle_since
         """When we started waiting for the rest of the preface or a header block, or None if we aren't."""
@@ -136,7 +139,7 @@ class Http2Connection:
 
     def data_received(self, data: bytes) -> None:
         # Deliver data to streams only after all frames of this read are processed. That way, a request that
-        # is cancelled in the same read never starts a handler, and a small PUT arrives in one piece.
+        # is cancelled in the same read never starts a handler, and a small request arrives in one piece.
         updated: dict[int, Http2Stream] = {}
         try:
             for event in self.framer.receive(data):
@@ -157,7 +160,7 @@ class Http2Connection:
         if not self.framer.awaits_head:
             self._awaiting_head_since = None
         elif self._awaiting_head_since is None or updated:
-            self._awaiting_head_since = self.loop.time()
+            self._awaiting_head_since = time.monotonic()
             self.service.pool.mark_active(self)
         self.flush()
 
@@ -197,9 +200,9 @@ class Http2Connection:
             else:
                 is_head = stream.request.method == b"HEAD"
             response = ResponseTranslator(is_head_method=is_head)
-            response.feed(serialize_response(problem(400, "bad_request", reason), "HTTP/1.1", _SERVER_HEADER))
-            status, fields = response.heads[0]
-            self.framer.send_headers(stream_id, status, fields, end_stream=False)
+            response.set_reply(problem(400, "bad_request", reason), _SERVER_HEADER)
+            status, texts = response.heads[0]
+            self.framer.send_headers(stream_id, status, texts, end_stream=False)
             if 0 < len(response.body) <= self.framer.sendable_bytes(stream_id):
                 self.framer.send_data(stream_id, bytes(response.body), end_stream=False)
         self.framer.reset(stream_id, ErrorCode.PROTOCOL_ERROR)
@@ -216,7 +219,7 @@ class Http2Connection:
         resets are rate-limited by a token bucket, which refills over time and with each completed response.
         """
         self._drop_stream(stream)
-        now = self.loop.time()
+        now = time.monotonic()
         self._add_reset_credit((now - self._last_reset_at) * defaults.HTTP2_RESETS_PER_S)
         self._last_reset_at = now
         self._reset_credit -= 1
@@ -231,7 +234,7 @@ class Http2Connection:
         self._sending_streams.pop(stream.id, None)
         stream.detach()
         if not self._streams:
-            self._idle_since = self.loop.time()
+            self._idle_since = time.monotonic()
 
     # --- sending ------------------------------------------------------------------------------
 
@@ -320,29 +323,30 @@ class Http2Stream:
         self.is_discarding_request = False
         """Whether the rest of the request is being discarded, because the response is already complete."""
         self._connection = connection
-        self._protocol: HttpConnection | None = None
+        self._protocol: Exchange | None = None
         self._timer: asyncio.TimerHandle | None = None
         """Ends the wait for a small body, or for the remainder of a request that is being discarded."""
         self._reading_paused = False
         self._writing_paused = False
         self._detached = False
+        self._is_charged = False
 
     @property
     def started(self) -> bool:
-        """Whether the request has been passed to the HTTP/1.1 server."""
+        """Whether the request has been passed on."""
         return self._protocol is not None
 
     # --- called by Http2Connection ------------------------------------------------------------
 
     def deliver(self) -> None:
-        """Pass received data to the HTTP/1.1 server.
+        """Start the request, or pass on more of its body.
 
         If a small body is still to come, wait briefly for it. Many clients send it separately from the
-        headers, and only a complete PUT can take the fast path.
+        headers, and only a complete request can do without aiohttp.
         """
         if self._detached:
             return
-        if self._protocol is not None:
+        if isinstance(self._protocol, SingleRequestConnection):
             body = self.request.take_body()
             if body and not self.response.complete:
                 self._protocol.data_received(body)
@@ -356,8 +360,14 @@ class Http2Stream:
         if self._timer is not None:
             self._timer.cancel()
         service = self._connection.service
+        exchange = _SmallExchange(service, self)
+        request = self.request.as_small(exchange)
+        if request is not None and (start := service.find_handling(request)) is not None:
+            self._protocol = exchange
+            start()
+            return
         protocol = self._protocol = SingleRequestConnection(service)
-        protocol.connection_made(cast(asyncio.Transport, self))
+        protocol.connection_made(self)
         head = self.request.take_head()
         if len(head) > service.limits.head_bytes:
             # HPACK can inflate a few bytes into a huge head. Pass on just enough to get it rejected.
@@ -376,23 +386,29 @@ class Http2Stream:
         framer = self._connection.framer
         response = self.response
         while response.heads:
-            status, fields = response.heads.pop(0)
+            status, texts = response.heads.pop(0)
             is_last = response.complete and not response.heads and not response.body
-            framer.send_headers(self.id, status, fields, end_stream=is_last)
+            framer.send_headers(self.id, status, texts, end_stream=is_last)
             if is_last:
                 return True
         data = bytes(response.body[: framer.sendable_bytes(self.id)])
         if response.body and not data:
             return False
         del response.body[: len(data)]
-        self._connection.service.send_budget.charge(self, len(response.body))
+        self._charge(len(response.body))
         if data or response.complete:
             framer.send_data(self.id, data, end_stream=response.complete and not response.body)
-        self.stalled_since = self._connection.loop.time() if response.body else None
+        self.stalled_since = time.monotonic() if response.body else None
         if self._writing_paused and not response.body:
             self._writing_paused = False
-            cast(HttpConnection, self._protocol).resume_writing()
+            cast(Exchange, self._protocol).resume_writing()
         return True
+
+    def _charge(self, unsent_bytes: int) -> None:
+        """Count the unsent data against the listener's budget, unless it is negligible."""
+        if self._is_charged or unsent_bytes > defaults.HTTP2_UNCHARGED_BYTES:
+            self._is_charged = unsent_bytes > 0
+            self._connection.service.send_budget.charge(self, unsent_bytes)
 
     def discard_request(self) -> None:
         """Give the client a moment to read an early response and stop sending, then reset the stream.
@@ -419,26 +435,33 @@ class Http2Stream:
         """Release the stream's resources after it has been closed."""
         self._detached = True
         self.response.body.clear()
-        self._connection.service.send_budget.charge(self, 0)
+        self._charge(0)
         if self._timer is not None:
             self._timer.cancel()
         if self._protocol is not None:
             self._protocol.connection_lost(None)
             self._protocol = None
 
-    # --- the transport of the HTTP/1.1 server -------------------------------------------------
+    # --- the transport of the exchange --------------------------------------------------------
+
+    def send_reply(self, reply: Reply, common_headers: dict[str, str]) -> None:
+        if not self.is_closing():
+            self.response.set_reply(reply, common_headers)
+            self._queue_response()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        if self.is_closing():
-            return
-        self.response.feed(bytes(data))
-        self._connection.service.send_budget.charge(self, len(self.response.body))
+        if not self.is_closing():
+            self.response.feed(bytes(data))
+            self._queue_response()
+
+    def _queue_response(self) -> None:
+        self._charge(len(self.response.body))
         if self.stalled_since is None:
-            self.stalled_since = self._connection.loop.time()
+            self.stalled_since = time.monotonic()
         self._connection.send_soon(self)
         if len(self.response.body) > defaults.HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
             self._writing_paused = True
-            cast(HttpConnection, self._protocol).pause_writing()
+            cast(Exchange, self._protocol).pause_writing()
 
     def get_write_buffer_size(self) -> int:
         return len(self.response.body)
@@ -467,6 +490,19 @@ class Http2Stream:
         if name == "sockname":
             return self._connection.local_address
         return self._connection.transport.get_extra_info(name, default)
+
+
+class _SmallExchange(Exchange):
+    def __init__(self, service: HttpService, stream: Http2Stream) -> None:
+        super().__init__(service)
+        self.connection_made(stream)
+
+    def send_reply(self, reply: Reply) -> None:
+        self.resize_reservation(len(reply.body))
+        if self.transport is not None:
+            self._written_bytes = len(reply.body)
+            cast(Http2Stream, self.transport).send_reply(reply, self.response_headers)
+        self.end_reservation()
 
 
 def _is_overdue(since: float | None, limit_ms: int, now: float) -> bool:

@@ -17,15 +17,14 @@ closed streams leave no state behind.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from enum import IntEnum
-from typing import Final, cast
+from typing import Final
 
 import hpack
 
 from aspen import limits
-
-Field = tuple[bytes, bytes]
+from aspen.http.server.hpack_cache import Field, HeaderDecoder
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME_HEADER: Final = struct.Struct(">IBI")
@@ -77,6 +76,9 @@ _MAX_HEADER_LIST_SIZE: Final = 6
 _LITERAL_FIELD: Final = b"\x00"
 _LITERAL_STATUS: Final = b"\x08"
 _NO_DYNAMIC_TABLE: Final = b"\x20"
+_SHORT_LENGTHS: Final = [bytes([length]) for length in range(0x7F)]
+_ENCODED_NAMES: Final[dict[str, bytes]] = {}
+"""This needs no limit, because no client can choose the name of a response header."""
 _INDEXED_STATUS: Final = {200: b"\x88", 204: b"\x89", 304: b"\x8b", 400: b"\x8c", 404: b"\x8d", 500: b"\x8e"}
 
 
@@ -157,7 +159,8 @@ class _HeaderBlock:
         self.stream_id = stream_id
         self.end_stream = end_stream
         self.depends_on_itself = depends_on_itself
-        self.encoded = bytearray()
+        self.fragments: list[bytes] = []
+        self.size_bytes = 0
 
 
 class Framer:
@@ -169,7 +172,7 @@ class Framer:
         self._input = b""
         self._has_preface = False
         self._has_settings = False
-        self._decoder = hpack.Decoder(limits.HTTP2_HEADER_LIST_BYTES)
+        self._decoder = HeaderDecoder()
         self._block: _HeaderBlock | None = None
         self._table_size_update = b""
         """A prefix for the next header block, required after the client has reduced its table size."""
@@ -281,13 +284,14 @@ class Framer:
         block = self._block
         assert block is not None
         _require(stream_id == block.stream_id)
-        block.encoded += payload
-        _require(len(block.encoded) <= limits.HTTP2_HEADER_BLOCK_BYTES, ErrorCode.ENHANCE_YOUR_CALM)
+        block.fragments.append(payload)
+        block.size_bytes += len(payload)
+        _require(block.size_bytes <= limits.HTTP2_HEADER_BLOCK_BYTES, ErrorCode.ENHANCE_YOUR_CALM)
         if not flags & _END_HEADERS:
             return None
         self._block = None
         try:
-            fields = cast("list[Field]", self._decoder.decode(bytes(block.encoded), raw=True))
+            fields = self._decoder.decode(b"".join(block.fragments))
         except hpack.OversizedHeaderListError:
             raise FramingError(ErrorCode.ENHANCE_YOUR_CALM) from None
         except (hpack.HPACKError, IndexError):
@@ -388,8 +392,9 @@ class Framer:
 
     # --- sending ------------------------------------------------------------------------------
 
-    def send_headers(self, stream_id: int, status: int, fields: Iterable[Field], *, end_stream: bool) -> None:
-        block = self._table_size_update + _encode_headers(status, fields)
+    def send_headers(self, stream_id: int, status: int, texts: list[str], *, end_stream: bool) -> None:
+        """Send a status and headers. `texts` has the name and the value of each header in turn."""
+        block = self._table_size_update + _encode_headers(status, texts)
         self._table_size_update = b""
         frame_type = _HEADERS
         flags = _END_STREAM if end_stream else 0
@@ -497,22 +502,32 @@ def _without_padding(flags: int, payload: bytes) -> bytes:
     return payload[1 : len(payload) - payload[0]]
 
 
-def _encode_headers(status: int, fields: Iterable[Field]) -> bytes:
+def _encode_headers(status: int, texts: list[str]) -> bytes:
     """Encode fields as literals without indexing or Huffman coding (RFC 7541 §6.2.2).
 
     This is stateless, and the result is about as large as in HTTP/1.1.
     """
     # A status that is not in HPACK's static table is sent as a literal of three digits.
     parts = [_INDEXED_STATUS.get(status) or _LITERAL_STATUS + b"\x03%d" % status]
-    for name, value in fields:
-        parts += (_LITERAL_FIELD, _encode_length(len(name)), name, _encode_length(len(value)), value)
+    for position in range(0, len(texts), 2):
+        value = texts[position + 1].encode()
+        parts.append(_encode_name(texts[position]))
+        parts.append(_encode_length(len(value)))
+        parts.append(value)
     return b"".join(parts)
+
+
+def _encode_name(name: str) -> bytes:
+    encoded = _ENCODED_NAMES.get(name)
+    if encoded is None:
+        encoded = _ENCODED_NAMES[name] = _LITERAL_FIELD + _encode_length(len(name)) + name.lower().encode()
+    return encoded
 
 
 def _encode_length(length: int) -> bytes:
     """Encode an integer with a 7-bit prefix (RFC 7541 §5.1)."""
     if length < 0x7F:
-        return length.to_bytes(1)
+        return _SHORT_LENGTHS[length]
     encoded = bytearray([0x7F])
     length -= 0x7F
     while length > 0x7F:

@@ -1,18 +1,27 @@
-"""Translates HTTP/2 requests into HTTP/1.1, and HTTP/1.1 responses back (RFC 9113 §8). It does no I/O.
+"""HTTP/2 requests and responses (RFC 9113 §8). This module does no I/O.
+
+The fields of a small request go straight to its handler. Any other request is translated into HTTP/1.1 for
+aiohttp, and its response back.
 
 This module rejects only requests that RFC 9113 calls malformed. That covers everything that could change the
 meaning of the translated request, such as a line break in a header value. All other checks and limits are
-left to the HTTP/1.1 server, so that both protocols give the same response.
+left to the HTTP/1.1 server, so that both protocols give the same response. A request therefore counts as
+small only if that server would have no objection to it.
 """
 
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 from typing import Final
 
-from aspen.http.server.http2_framing import Field
-from aspen.limits import HTTP_FAST_PUT_BYTES
+from multidict import CIMultiDict, CIMultiDictProxy, MultiMapping
+
+from aspen.base.ratelimit import keep_latest
+from aspen.http.server.exchange import Exchange, Request
+from aspen.http.server.heads import SMALL_METHODS, SMALL_TARGET, suit_small_request
+from aspen.http.server.hpack_cache import Field
+from aspen.http.server.reply import Reply
+from aspen.limits import HTTP_HEAD_CACHE_SIZE, HTTP_HEADERS, HTTP_SMALL_BODY_BYTES, HTTP_SMALL_HEAD_BYTES
 
 _TOKEN: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
 _HEADER_NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")  # a lower-case token
@@ -20,6 +29,8 @@ _FORBIDDEN_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
 _WHITESPACE: Final = b" \t"
 _SCHEME: Final = re.compile(rb"[A-Za-z][-+.0-9A-Za-z]*")
 _PATH: Final = re.compile(rb"/[^ ]*")
+_SMALL_PATH: Final = re.compile(SMALL_TARGET.encode())
+_PRINTABLE: Final = re.compile(rb"[ -~]*")
 _AUTHORITY: Final = re.compile(rb"[^ @/]+")
 _PSEUDO_HEADERS: Final = frozenset({b":method", b":scheme", b":authority", b":path"})
 _CONNECTION_SPECIFIC: Final = frozenset(
@@ -28,11 +39,58 @@ _CONNECTION_SPECIFIC: Final = frozenset(
 _CRLF: Final = b"\r\n"
 _END_OF_HEAD: Final = b"\r\n\r\n"
 _STATUSES_WITHOUT_BODY: Final = (204, 304)
-_CACHED_RESPONSE_FIELDS: Final = 64  # Most header lines are the same from one response to the next.
 
 
 class MalformedRequest(Exception):
     """A stream error (RFC 9113 §8.1.1). The message is sent to the client."""
+
+
+class _Head:
+    """The validated fields of a request, apart from its path. Requests that repeat them share this object."""
+
+    def __init__(self, fields_untrusted: list[Field]) -> None:
+        pseudo, fields = _split_fields(fields_untrusted)
+        self.method = pseudo.get(b":method", b"")
+        self.content_length = _content_length(fields)
+        _validate_pseudo_headers(pseudo)
+        self.authority = pseudo.get(b":authority")
+        self.fields = _join_cookies(_add_host_header(self.authority, fields))
+        size_bytes = sum([len(name) + len(value) for name, value in fields_untrusted])
+        may_be_small = size_bytes <= HTTP_SMALL_HEAD_BYTES and self.method.decode() in SMALL_METHODS
+        self.small_headers = _small_headers(self.fields) if may_be_small else None
+        """The headers for a handler, or None if the request isn't small."""
+
+
+_SMALL_HEADS: Final[dict[tuple[bytes, ...], _Head]] = {}
+
+
+def _read_head(fields_untrusted: list[Field]) -> tuple[_Head, bytes, bool]:
+    """Return a request's head and target, and whether both are those of a small request."""
+    path = b""
+    others: list[bytes] = []
+    for name, value in fields_untrusted:
+        others.append(name)
+        if name == b":path":
+            path = value
+        else:
+            others.append(value)
+    is_small_path = len(path) <= HTTP_SMALL_HEAD_BYTES and _SMALL_PATH.fullmatch(path) is not None
+    key = tuple(others)
+    head = _SMALL_HEADS.get(key) if is_small_path else None
+    if head is None:
+        head = _Head(fields_untrusted)
+        if head.small_headers is not None:
+            keep_latest(_SMALL_HEADS, key, head, HTTP_HEAD_CACHE_SIZE)
+    return head, path or head.authority or b"", is_small_path and head.small_headers is not None
+
+
+def _small_headers(fields: list[Field]) -> MultiMapping[str] | None:
+    if len(fields) >= HTTP_HEADERS or len(dict(fields)) < len(fields):
+        return None
+    if not all([_PRINTABLE.fullmatch(value) for _, value in fields]):
+        return None
+    headers = CIMultiDictProxy(CIMultiDict([(name.decode(), value.decode()) for name, value in fields]))
+    return headers if suit_small_request(headers) else None
 
 
 class RequestTranslator:
@@ -45,13 +103,10 @@ class RequestTranslator:
 
     def __init__(self, fields_untrusted: list[Field]) -> None:
         """Raises `MalformedRequest`, as do `add_data`, `add_trailers` and `end`."""
-        pseudo, fields = _split_fields(fields_untrusted)
-        self.method = pseudo.get(b":method", b"")
+        self._head, self._target, self._is_small = _read_head(fields_untrusted)
+        self.method = self._head.method
         self.ended = False
-        self.content_length = _content_length(fields)
-        self._request_line = b"%b %b HTTP/1.1" % (self.method, _request_target(pseudo))
-        self._fields: list[Field] | None = _add_host_header(pseudo.get(b":authority"), fields)
-        """The request's headers, or None after `take_head`."""
+        self.content_length = self._head.content_length
         self._received_bytes = 0
         self._body = bytearray()
         self._trailers: list[Field] = []
@@ -59,11 +114,11 @@ class RequestTranslator:
 
     @property
     def expects_small_body(self) -> bool:
-        """Whether the client is about to send the rest of a small request. Valid only before `take_head`."""
-        if self.ended or max(self.content_length or 0, self._received_bytes) > HTTP_FAST_PUT_BYTES:
+        """Whether the client is about to send the rest of a small request."""
+        if self.ended or max(self.content_length or 0, self._received_bytes) > HTTP_SMALL_BODY_BYTES:
             return False
         # A client that sends `Expect: 100-continue` waits for the server before it sends the body.
-        return all(name != b"expect" for name, _ in self._fields or ())
+        return all(name != b"expect" for name, _ in self._head.fields)
 
     def add_data(self, data: bytes) -> None:
         self._received_bytes += len(data)
@@ -82,11 +137,17 @@ class RequestTranslator:
             raise MalformedRequest("the body is shorter than content-length")
         self.ended = True
 
+    def as_small(self, exchange: Exchange) -> Request | None:
+        """Return the request for a handler, if it is small and complete."""
+        headers = self._head.small_headers
+        if headers is None or not self._is_small or not self.ended or self._trailers:
+            return None
+        body = bytes(self._body) if self._received_bytes else b""
+        return Request(self.method.decode(), self._target.decode(), headers, body, exchange)
+
     def take_head(self) -> bytes:
         """Return the request line and headers. Call this once, before `take_body`."""
-        assert self._fields is not None
-        fields = _join_cookies(self._fields)
-        self._fields = None
+        fields = self._head.fields
         is_empty = self.method == b"CONNECT" or (self.ended and not self._body and not self._trailers)
         # A request with `content-length: 0` can still have trailers, which only a chunked body can carry.
         needs_chunking = self.content_length is None or self.content_length == 0
@@ -94,7 +155,7 @@ class RequestTranslator:
         if self._chunked:
             fields = [field for field in fields if field[0] != b"content-length"]
             fields.append((b"transfer-encoding", b"chunked"))
-        return self._request_line + _CRLF + _serialize_fields(fields)
+        return b"%b %b HTTP/1.1\r\n" % (self.method, self._target) + _serialize_fields(fields)
 
     def take_body(self) -> bytes:
         """Return the body data that has arrived since the last call."""
@@ -137,8 +198,8 @@ def _validate_field(name: bytes, value: bytes) -> None:
         raise MalformedRequest(f"the header {name.decode()} is connection-specific")
 
 
-def _request_target(pseudo: dict[bytes, bytes]) -> bytes:
-    """Validate the pseudo-headers (§8.3.1, §8.5), and return the request target."""
+def _validate_pseudo_headers(pseudo: dict[bytes, bytes]) -> None:
+    """Validate the pseudo-headers (§8.3.1, §8.5)."""
     method = pseudo.get(b":method", b"")
     if not _TOKEN.fullmatch(method):
         raise MalformedRequest(":method is missing or invalid")
@@ -147,13 +208,12 @@ def _request_target(pseudo: dict[bytes, bytes]) -> bytes:
     if method == b"CONNECT":
         if pseudo.keys() != {b":method", b":authority"}:
             raise MalformedRequest("CONNECT needs :authority, and neither :scheme nor :path")
-        return pseudo[b":authority"]
+        return
     if not _SCHEME.fullmatch(pseudo.get(b":scheme", b"")):
         raise MalformedRequest(":scheme is missing or invalid")
     path = pseudo.get(b":path", b"")
     if not _PATH.fullmatch(path) and (method, path) != (b"OPTIONS", b"*"):
         raise MalformedRequest(":path is missing or invalid")
-    return path
 
 
 def _content_length(fields: list[Field]) -> int | None:
@@ -197,14 +257,8 @@ def _serialize_fields(fields: list[Field]) -> bytes:
     return b"".join([b"%b: %b\r\n" % field for field in fields]) + _CRLF
 
 
-@lru_cache(_CACHED_RESPONSE_FIELDS)
-def _parse_response_field(line: bytes) -> Field:
-    name, _, value = line.partition(b":")
-    return name.lower(), value.strip(_WHITESPACE)
-
-
 class ResponseTranslator:
-    """Parses the server's own HTTP/1.1 response to one request.
+    """Holds the response to one request: a `Reply`, or what the HTTP/1.1 server has written.
 
     A "head" is a status line with its headers. The caller removes items from `heads` and bytes from `body` as
     it sends them.
@@ -212,8 +266,8 @@ class ResponseTranslator:
 
     def __init__(self, *, is_head_method: bool) -> None:
         """`is_head_method` is true if the request's method was HEAD, so that the response has no body."""
-        self.heads: list[tuple[int, list[Field]]] = []
-        """The status and fields of any interim responses, followed by the final response."""
+        self.heads: list[tuple[int, list[str]]] = []
+        """The status and header texts of any interim responses, followed by the final response."""
         self.body = bytearray()
         self.has_final_head = False
         """Whether the head of the final response has been parsed."""
@@ -223,6 +277,12 @@ class ResponseTranslator:
         self._chunked = False
         self._bytes_left = 0
         """Remaining bytes of the body, or of the current chunk."""
+
+    def set_reply(self, reply: Reply, common_headers: dict[str, str]) -> None:
+        self.heads.append((reply.status, reply.header_texts(common_headers)))
+        if reply.has_body() and not self._is_head_method:
+            self.body += reply.body
+        self.has_final_head = self.complete = True
 
     def feed(self, data: bytes) -> None:
         data = self._unparsed + data
@@ -243,19 +303,20 @@ class ResponseTranslator:
             data = rest
 
     def _read_head(self, head: bytes) -> None:
-        status_line, *lines = head.split(_CRLF)
+        status_line, *lines = head.decode().split("\r\n")
         status = int(status_line.split()[1])
-        fields = []
+        texts: list[str] = []
         length = 0
         for line in lines:
-            name, value = _parse_response_field(line)
-            if name == b"content-length":
+            name, _, value = line.partition(":")
+            name = name.lower()
+            if name == "content-length":
                 length = int(value)
-            elif name == b"transfer-encoding":
+            elif name == "transfer-encoding":
                 self._chunked = True
-            if name not in _CONNECTION_SPECIFIC:  # §8.2.2
-                fields.append((name, value))
-        self.heads.append((status, fields))
+            if name.encode() not in _CONNECTION_SPECIFIC:  # §8.2.2
+                texts += [name, value.strip(" \t")]
+        self.heads.append((status, texts))
         if status >= 200:
             self.has_final_head = True
             self._bytes_left = length

@@ -16,7 +16,7 @@ from asyncio import BaseTransport
 from contextlib import suppress
 from typing import Final
 
-from aspen.http.server.connection import Exchange
+from aspen.http.server.exchange import Exchange
 from aspen.http.server.forwarded import Address, parse_address
 
 UNKNOWN_UID: Final = -1

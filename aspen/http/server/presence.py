@@ -12,16 +12,20 @@ early. That is possible because every response starts with the same byte.
 from __future__ import annotations
 
 import asyncio
+import socket
 from typing import Final
 
 from aspen.base.send_queue import TcpInfo, tcp_info
-from aspen.http.server.connection import Exchange
+from aspen.http.server.exchange import Exchange
 from aspen.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
 _POLL_S: Final = 0.002
+_IPPROTO_TCP: Final[int] = socket.IPPROTO_TCP
+_TCP_INFO: Final[int] = socket.TCP_INFO
 _ESTABLISHED: Final = 1
+_CLOSED: Final = 7
 _CLOSE_WAIT: Final = 8
 """The client has closed its sending side."""
 
@@ -42,7 +46,7 @@ class Presence:
 
         A half-closed client also counts as disconnected until `check` has probed it.
         """
-        state = self._tcp_info().state
+        state = self._tcp_state()
         return state != _ESTABLISHED and not (self._half_closed and state == _CLOSE_WAIT)
 
     async def check(self) -> None:
@@ -50,7 +54,7 @@ class Presence:
         if self.is_gone():
             # A TLS client, and so any HTTP/2 client, can't half-close.
             is_plaintext = self._exchange.get_extra_info("sslcontext") is None
-            may_be_half_closed = is_plaintext and self._tcp_info().state == _CLOSE_WAIT
+            may_be_half_closed = is_plaintext and self._tcp_state() == _CLOSE_WAIT
             if not may_be_half_closed or not await self._probe():
                 raise ConnectionResetError("the client has disconnected: the write was not started")
             self._half_closed = True
@@ -66,6 +70,16 @@ class Presence:
                 return tcp.state == _CLOSE_WAIT
             await asyncio.sleep(_POLL_S)
         return False
+
+    def _tcp_state(self) -> int:
+        """Every write asks for this, so it reads only the first byte of the kernel's `tcp_info`."""
+        if self._exchange.is_closing():
+            return _CLOSED
+        try:
+            info: bytes = self._exchange.get_extra_info("socket").getsockopt(_IPPROTO_TCP, _TCP_INFO, 1)
+        except OSError:
+            return _CLOSED
+        return info[0]
 
     def _tcp_info(self) -> TcpInfo:
         transport = self._exchange.transport

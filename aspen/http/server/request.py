@@ -1,7 +1,4 @@
-"""Parses a request's target, query string and body, enforcing size and time limits.
-
-The target is read in raw form (RFC 9112 §3.2) rather than as aiohttp's normalized URL, so that paths and
-queries can contain arbitrary percent-encoded bytes.
+"""Parses a request's query string, conditions and body, enforcing size and time limits.
 
 If `Content-Length` is too large, the request is rejected before any of its body is read. A chunked body is
 rejected as soon as it exceeds the limit.
@@ -11,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from email.utils import parsedate
 from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
+from aspen.base.eventual import Eventual
 from aspen.errors import HttpError
-from aspen.http.server.connection import Exchange, get_exchange
-from aspen.http.server.service import Request
+from aspen.http.server.exchange import Exchange, Request
 from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
 from aspen.operations import NUMBER_MAX, UNKNOWN_PARAMETER, Parameter
 from aspen.state.ports import Proposer
@@ -27,26 +26,9 @@ Query = dict[str, Any]
 """Query parameters by name, each converted to its declared type."""
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_ENTITY_TAG: Final = re.compile(r'(?:W/)?"[^"]*"|[^\s,]+')
+"""Matches one entity tag in a list: either quoted, with an optional weak prefix `W/`, or a bare word."""
 _MAX_DIGITS: Final = len(str(NUMBER_MAX))
-
-
-def split_request_target(request: Request) -> tuple[str, str, str | None]:
-    """Split the request target into the raw path, the raw query and the authority (None if absent)."""
-    target = request.raw_path
-    if target.startswith("/") and "#" not in target:
-        path, _, query = target.partition("?")
-        return path, query, None
-    authority = None
-    if not target.startswith("/"):  # absolute-form, or `*`
-        _, separator, rest = target.partition("://")
-        if separator:
-            authority, slash, path = rest.partition("/")
-            target = (slash or "/") + path
-            if "?" in authority:
-                authority, _, query = authority.partition("?")
-                target = "/?" + query
-    path, _, query = target.partition("#")[0].partition("?")
-    return path, query, authority
 
 
 def unquote(text_untrusted: str) -> bytes:
@@ -71,7 +53,7 @@ def parse_query_string(
 
     An unknown parameter is an error unless `ignore_unknown` is set.
     """
-    _, query, _ = split_request_target(request)
+    query = request.query_string
     parameters: Query = {}
     if not query or (ignore_unknown and not parsers):
         return parameters
@@ -134,45 +116,81 @@ def _read_choice(name: str, choices: Mapping[bytes, object], value: bytes) -> ob
     return choices[value]
 
 
-async def read_body(request: Request, max_bytes: int, *, code: str = "too_large") -> bytes:
+def entity_tags(request: Request, name: str, *, allow_weak: bool = False) -> frozenset[str] | None:
+    """Return the quoted and unquoted entity tags in a header, or None if the header is absent."""
+    if name not in request.headers:
+        return None
+    tags = _ENTITY_TAG.findall(",".join(request.headers.getall(name)))
+    return frozenset([tag.removeprefix("W/") if allow_weak else tag for tag in tags])
+
+
+def has_cached(request: Request, tag: str) -> bool:
+    """Return True if `If-None-Match` covers a quoted entity tag."""
+    cached = _ENTITY_TAG.findall(request.headers.get("If-None-Match", ""))
+    return any(each.removeprefix("W/") in (tag, "*") for each in cached)
+
+
+def header_date_s(request: Request, name: str) -> int | None:
+    """Return the date in a header as a Unix time, or None if it is absent or invalid (RFC 9110 §13.1.3)."""
+    fields = parsedate(request.headers[name]) if name in request.headers else None
+    try:
+        return None if fields is None else int(datetime(*fields[:6]).replace(tzinfo=UTC).timestamp())
+    except (ValueError, OverflowError):
+        return None
+
+
+def read_body(request: Request, max_bytes: int, *, code: str = "too_large") -> Eventual[bytes]:
     """Read the whole body.
 
     Raises `HttpError` with status 413 and error `code` if the body is too large, 400 if it is truncated, 408
     on a timeout, and 415, 417 or 501 for unsupported headers.
     """
     _check_head(request, max_bytes, code)
-    exchange = get_exchange(request)
-    return await _receive_body(exchange, max_bytes, code) if exchange.body is None else exchange.body
+    return _receive_body(request.exchange, max_bytes, code) if request.body is None else request.body
 
 
-async def iter_body(request: Request, max_bytes: int, chunk_timeout_ms: int) -> AsyncIterator[bytes]:
-    """Yield the body in chunks, applying backpressure to the client while each one is processed.
+class Upload:
+    """A body in chunks, with backpressure on the client while each one is processed.
 
-    Raises the same errors as `read_body`. The timeout, `chunk_timeout_ms`, applies to each chunk.
+    It raises the same errors as `read_body`. The timeout applies to each chunk.
     """
-    _check_head(request, max_bytes, "too_large")
-    exchange = get_exchange(request)
-    if exchange.body:
-        yield exchange.body
-    size = 0
-    while True:
+
+    def __init__(self, request: Request, max_bytes: int, chunk_timeout_ms: int) -> None:
+        self._request = request
+        self._max_bytes = max_bytes
+        self._chunk_timeout_s = chunk_timeout_ms / 1_000
+        self._size_bytes = 0
+        self._has_ended = False
+
+    def __aiter__(self) -> Upload:
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self._has_ended:
+            raise StopAsyncIteration
+        self._has_ended = True  # An error ends the upload too.
+        _check_head(self._request, self._max_bytes, "too_large")
+        if self._request.body:
+            return self._request.body
         try:
-            async with asyncio.timeout(chunk_timeout_ms / 1_000):
-                chunk = await exchange.read()
+            async with asyncio.timeout(self._chunk_timeout_s):
+                chunk = await self._request.exchange.read()
         except TimeoutError:
-            reason = f"no body data arrived for {chunk_timeout_ms / 1_000:g} seconds"
+            reason = f"no body data arrived for {self._chunk_timeout_s:g} seconds"
             raise HttpError(408, "timeout", reason, close=True) from None
-        size += len(chunk)
-        if size > max_bytes:
-            raise _too_large(max_bytes, "too_large")
+        self._size_bytes += len(chunk)
+        if self._size_bytes > self._max_bytes:
+            raise _too_large(self._max_bytes, "too_large")
         if not chunk:
-            break
-        yield chunk
+            raise StopAsyncIteration
+        self._has_ended = False
+        return chunk
 
 
 def _check_head(request: Request, max_bytes: int, code: str) -> None:
     headers = request.headers
-    if int(headers.get("Content-Length", 0)) > max_bytes:
+    size_bytes = int(headers.get("Content-Length", 0)) if request.body is None else len(request.body)
+    if size_bytes > max_bytes:
         raise _too_large(max_bytes, code)
     if "Transfer-Encoding" in headers and headers["Transfer-Encoding"].strip().lower() != "chunked":
         raise HttpError(501, "transfer_coding", "only Transfer-Encoding: chunked is supported", close=True)

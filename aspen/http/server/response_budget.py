@@ -81,6 +81,13 @@ class ResponseBudget:
         share_bytes = self.capacity_bytes * limits.RESPONSE_BUDGET_CLIENT_SHARE
         return self.reserved_bytes < self.capacity_bytes and self._bytes_by_client[client] < share_bytes
 
+    def try_acquire(self, reservation: Reservation) -> bool:
+        """Grant a reservation if there is room. That overtakes nobody, as no waiter would fit."""
+        has_room = self.has_room(reservation.client)
+        if has_room:
+            self._grant(reservation)
+        return has_room
+
     async def acquire(self, reservation: Reservation) -> None:
         """Wait until the reservation is granted. The caller must `release` it, even if this fails.
 
@@ -88,8 +95,7 @@ class ResponseBudget:
         reservation is withdrawn.
         """
         client = reservation.client
-        if self.has_room(client):  # This overtakes nobody, because waiters are granted as soon as they fit.
-            self._grant(reservation)
+        if self.try_acquire(reservation):
             return
         own_waiters = len(self._queues.get(client, ()))
         if self.waiting >= limits.RESPONSE_WAITERS or own_waiters >= limits.RESPONSE_WAITERS_PER_CLIENT:

@@ -7,33 +7,35 @@ and URL libraries would normalize them.
 
 from __future__ import annotations
 
-import operator
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from pkgutil import resolve_name
 from typing import Any, Final, TypeVar
 
 import msgspec
 from aiohttp import web
+from structlog.contextvars import bound_contextvars
 
+from aspen.base.eventual import Eventual, resolve, then
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.ratelimit import rate_limit_key
 from aspen.errors import HttpError, invariant
-from aspen.http.server.connection import get_exchange
 from aspen.http.server.errors import json_response
+from aspen.http.server.exchange import Request
 from aspen.http.server.presence import Presence
-from aspen.http.server.put_fast_path import FastPut
+from aspen.http.server.reply import Reply, Response
 from aspen.http.server.request import (
     Query,
+    Upload,
     freshness_headers,
-    iter_body,
     parameter_parser,
     parse_query_string,
     read_body,
 )
-from aspen.http.server.service import Request
 from aspen.http.server.sso import User
+from aspen.http.submitter import Submitter
 from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.operations import (
     CONSISTENCY,
@@ -48,27 +50,26 @@ from aspen.operations import (
 from aspen.operations.conditions import IF_UNCHANGED
 from aspen.state.audit.actor import acting_as, allow_publishing
 from aspen.state.audit.commands import Actor
-from aspen.state.ports import Consistency, Proposer, require_data
+from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeChannel
 from aspen.telemetry.tracing import Trace
 
 _T = TypeVar("_T")
 
+_IDEMPOTENCY_KEY: Final = idempotency.KEY.name
+_IF_UNCHANGED: Final = IF_UNCHANGED.name
 _CONSISTENCY: Final = {level.value: level for level in Consistency}
-_KEY_PERMISSIONS: Final = frozenset(
-    {Permission.KEY, Permission.KEY_RANGE, Permission.ANY_KEYS, Permission.SERVICE}
-)
 
+AnyHandler = Callable[..., Eventual[object]]
+"""A route handler. It is called with the `Call`, the path parameters and the request body. Its result is a
+`Response`, a value to encode as JSON, or None for an empty response."""
 Handler = Callable[..., Awaitable[object]]
-"""A route handler. It is called with the `Call`, the path parameters and the request body, and returns a
-response object, a value to encode as JSON, or None for an empty response."""
-Respond = Callable[[], Awaitable[web.StreamResponse]]
-AnswerOnce = Callable[["Call", bytes, Respond], Awaitable[web.StreamResponse]]
+"""The usual kind of handler, a coroutine function. It costs a task."""
+Respond = Callable[[], Eventual[Response]]
+AnswerOnce = Callable[["Call", bytes, Respond], Eventual[Response]]
 """Answers a write that has an idempotency key, given its raw body and a function that runs its handler."""
-AnswerIfUnchanged = Callable[["Call", Respond], Awaitable[web.StreamResponse]]
+AnswerIfUnchanged = Callable[["Call", Respond], Eventual[Response]]
 """Answers a conditional write, given a function that runs its handler."""
-FastPutCallback = Callable[[Exception | None], None]
-"""Completes a fast-path PUT: with 204 if given None, otherwise with the error."""
 
 
 class Caller:
@@ -78,14 +79,13 @@ class Caller:
     its checks raise `HttpError` 403.
     """
 
-    is_scoped = False
-    is_read_only = False
-
     def __init__(self, name: str, is_valid: Callable[[], bool] | None = None) -> None:
         self.name = name
         """The name of the scoped token or user, `admin_token`, `this machine` or (if public) `anyone`."""
         self.is_valid = is_valid
         """Returns whether the caller's token or grants are still valid. None if neither was used."""
+        self.is_scoped = False
+        self.is_read_only = False
         self.user: User | None = None
         """The person, if a single sign-on proxy has authenticated the request."""
 
@@ -95,6 +95,10 @@ class Caller:
         if self.user is not None:
             return f"user {self.name}"
         return f"token {self.name}" if self.is_scoped else self.name.replace("_", " ")
+
+    @property
+    def logged_name(self) -> str:
+        return self.name if self.user is None else self.author_name
 
     def check(self, route: Route, request: Request, path_parameters: Sequence[str]) -> None:
         """Require the permission that the operation declares."""
@@ -124,12 +128,11 @@ class Caller:
 class Call:
     """A parsed and authenticated request, as passed to a handler."""
 
-    __slots__ = ("_presence", "caller", "headers", "query", "request", "route", "upload")
-
-    def __init__(self, route: Route, request: Request, query: Query, caller: Caller) -> None:
+    def __init__(self, route: Route, request: Request, query: Query, caller: Caller, trace: Trace) -> None:
         self.route = route
         self.request = request
         self.query = query
+        self.trace = trace
         self.caller = caller
         self.headers = {"Cache-Control": "no-store"}
         """Response headers, used if the handler returns a value to encode as JSON."""
@@ -137,32 +140,65 @@ class Call:
         """The chunks of the request body, if the operation streams it."""
         self._presence: Presence | None = None
 
+    async def run(self, eventual: Eventual[_T]) -> _T:
+        """Run the request's coroutines in the current task, and attribute what they do to the caller.
+
+        A public handler names the actor itself if it writes.
+        """
+        right = self.route.operation.right
+        if right is Permission.PUBLIC:
+            return await resolve(eventual)
+        caller = self.caller
+        channel = ChangeChannel.POWERDNS if right is Permission.POWERDNS else ChangeChannel.HTTP
+        is_named = caller.is_scoped or caller.user is not None
+        # A field named `token` would be redacted.
+        logged: Any = bound_contextvars(access=caller.logged_name) if is_named else nullcontext()
+        with logged, acting_as(Actor(caller.author_name, channel.value), caller.may_read):
+            if self.query.get("publish"):
+                allow_publishing()
+            return await resolve(eventual)
+
     async def wait_for_consistency(self, proposer: Proposer, response_bytes: int | None = None) -> None:
         """Wait for the requested read consistency, and add the freshness headers to `headers`.
 
         If the operation declares the size of its response, then also wait for that much memory.
         `response_bytes` replaces the declared size for this request.
         """
-        consistency = _CONSISTENCY[self.query.get("consistency", "consistent")]
-        if consistency is Consistency.STALE:
-            require_data(proposer)
-        else:
-            await proposer.barrier(consistency)
-        if self.route.reserves_after_barrier:
-            await self.reserve_memory(response_bytes or self.route.operation.response_bytes)
-        self.headers = freshness_headers(proposer) | self.headers
+        await proposer.barrier(self._consistency())
+        await resolve(self._prepare_to_read(proposer, response_bytes))
 
-    async def reserve_memory(self, size_bytes: int) -> None:
+    def when_consistent(self, proposer: Submitter) -> Eventual[None]:
+        """Like `wait_for_consistency`, for a handler that does without a task."""
+        return then(proposer.when_readable(self._consistency()), lambda _: self._prepare_to_read(proposer))
+
+    def _consistency(self) -> Consistency:
+        return _CONSISTENCY[self.query.get("consistency", "consistent")]
+
+    def _prepare_to_read(self, proposer: Proposer, response_bytes: int | None = None) -> Eventual[None]:
+        size_bytes = response_bytes or self.route.operation.response_bytes
+        reserved = self.reserve_memory(size_bytes) if self.route.reserves_after_barrier else None
+        return then(reserved, lambda _: self._add_freshness(proposer))
+
+    def _add_freshness(self, proposer: Proposer) -> None:
+        headers = freshness_headers(proposer)
+        headers.update(self.headers)
+        self.headers = headers
+
+    def reserve_memory(self, size_bytes: int) -> Eventual[None]:
         """Wait until the budget has room for the response, unless it is small or has a reservation.
 
         Raises `HttpError` 503, or `ConnectionResetError` if the client has given up.
         """
-        exchange = get_exchange(self.request)
+        exchange = self.request.exchange
         if size_bytes <= RESPONSE_SMALL_BYTES or exchange.reservation is not None:
-            return
+            return None
         invariant(self.route.operation.response_bytes != 0, "the operation must declare response_bytes")
-        await exchange.reserve_memory(self._budget_client(), size_bytes)
-        await self.stop_if_abandoned()
+        # The client is identified by its address, and by its token or user in case it is behind a proxy.
+        client = rate_limit_key(exchange.host), self.caller.author_name
+        wait = exchange.reserve_memory(client, size_bytes)
+        if wait is None and not exchange.received_eof:
+            return None
+        return then(wait, lambda _: self.stop_if_abandoned())
 
     async def stop_if_abandoned(self) -> None:
         """Raise `ConnectionResetError` if the client of a read has gone. The response must not have started.
@@ -172,7 +208,7 @@ class Call:
         if self.route.operation.method != "GET":
             return
         if self._presence is None:  # A half-closed client can be probed only once.
-            self._presence = Presence(get_exchange(self.request))
+            self._presence = Presence(self.request.exchange)
         if self._presence.has_closed():
             await self._presence.check()
 
@@ -182,50 +218,30 @@ class Call:
             async for _ in self.upload:
                 pass
 
-    async def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> _T:
+    def to_response(self, result: object) -> Response:
+        """Convert the result of a handler."""
+        if isinstance(result, Reply):
+            return result
+        if self.route.streams and isinstance(result, web.StreamResponse):
+            return result
+        status = self.route.operation.status
+        if result is None:
+            return Reply(status=status)
+        return json_response(result, status=status, headers=self.headers)
+
+    def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> Eventual[_T]:
         """Call `read`, which returns data and the size of the response for it, and reserve that size.
 
         A request must hold no data while it waits, so `read` is called again after a wait.
         """
         data, size_bytes = read()
-        if size_bytes <= RESPONSE_SMALL_BYTES:
-            return data
-        if get_exchange(self.request).service.response_budget.has_room(self._budget_client()):
-            await self.reserve_memory(size_bytes)
-            return data
-        del data
-        await self.reserve_memory(size_bytes)
-        data, _ = read()
-        return data
-
-    def _budget_client(self) -> tuple[str, str]:
-        """Identify the client by its address, and by its token or user in case it is behind a proxy."""
-        return rate_limit_key(get_exchange(self.request).host), self.caller.author_name
+        wait = self.reserve_memory(size_bytes)
+        return data if wait is None else then(wait, lambda _: read()[0])
 
 
 def resolve_declared(kind: object) -> Any:
     """Return a type or function from an `Operation`, importing it first if it is given as `module:name`."""
     return resolve_name(kind) if isinstance(kind, str) else kind
-
-
-def _attributed(operation: Operation, handler: Handler) -> Handler:
-    """Wrap a handler, so that its changes are attributed to the caller.
-
-    A public handler names the actor itself if it writes. Reads of keys are spared the cost.
-    """
-    reads_settings = operation.right in _KEY_PERMISSIONS and operation.method == "GET"
-    if operation.right is Permission.PUBLIC or reads_settings:
-        return handler
-    channel = ChangeChannel.POWERDNS if operation.right is Permission.POWERDNS else ChangeChannel.HTTP
-    channel_name = channel.value
-
-    async def handle(call: Call, *arguments: Any) -> object:
-        with acting_as(Actor(call.caller.author_name, channel_name), call.caller.may_read):
-            if call.query.get("publish"):
-                allow_publishing()
-            return await handler(call, *arguments)
-
-    return handle
 
 
 class Route:
@@ -234,7 +250,7 @@ class Route:
     def __init__(
         self,
         operation: Operation,
-        handler: Handler,
+        handler: AnyHandler,
         answer_once: AnswerOnce | None,
         answer_if_unchanged: AnswerIfUnchanged | None,
     ) -> None:
@@ -242,7 +258,8 @@ class Route:
         self._answer_if_unchanged = answer_if_unchanged
         self._answer_once = None if operation.idempotency is None else answer_once
         self.answer_type = resolve_declared(operation.answer)
-        self._handler = _attributed(operation, handler)
+        self.streams = operation.streams
+        self._handler = handler
         declares_size = operation.response_bytes not in (0, SIZED_BY_HANDLER)
         has_barrier = CONSISTENCY in operation.parameters or operation.right is Permission.POWERDNS
         self.reserves_after_barrier = declares_size and has_barrier
@@ -252,6 +269,8 @@ class Route:
         self._defaults = {
             param.name: param.default for param in query_parameters if param.default is not None
         }
+        self.parameter_rights = {param.name: param.right for param in operation.parameters if param.right}
+        """Some query parameters declare their own permission, which replaces that of the operation."""
         self._path_parsers = [resolve_declared(param.reader or str) for param in operation.in_path]
         self._body: Body | None = None
         """The declared request body, or None if there is none or the handler reads it."""
@@ -265,7 +284,7 @@ class Route:
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""
-        if "?" not in request.raw_path or self.operation.handler_reads_query:
+        if not request.query_string or self.operation.handler_reads_query:
             return self._defaults.copy()
         query = parse_query_string(
             request, self._query_parsers, ignore_unknown=self.operation.ignores_unknown
@@ -274,44 +293,41 @@ class Route:
 
     def path_values(self, path_parameters: Sequence[str]) -> list[Any]:
         """Parse the raw path parameters."""
-        return [*map(operator.call, self._path_parsers, path_parameters)]
+        return [self._path_parsers[index](text) for index, text in enumerate(path_parameters)]
 
-    async def answer(
-        self, request: Request, path_parameters: Sequence[str], caller: Caller
-    ) -> web.StreamResponse:
-        call = Call(self, request, self.query(request), caller)
-        arguments = self.path_values(path_parameters)
+    def answer(self, call: Call, path_parameters: Sequence[str]) -> Eventual[Response]:
+        arguments: list[Any] = [call, *self.path_values(path_parameters)]
         body = self._body
-        body_untrusted = b""
-        if body is not None and body.stream_idle_ms:
-            call.upload = iter_body(request, body.max_bytes, body.stream_idle_ms)
-        elif body is not None:
-            body_untrusted = await read_body(request, body.max_bytes, code=body.too_large)
-            arguments.append(self._decode_body(body, body_untrusted))
-        if self._reserves_on_arrival:
-            await call.reserve_memory(self.operation.response_bytes)
-        if self._answer_once is not None and idempotency.KEY.name in request.headers:
-            return await self._answer_once(call, body_untrusted, partial(self._respond, call, arguments))
-        if IF_UNCHANGED.name in call.query:
-            return await self._respond(call, arguments)
-        return self._to_response(call, await self._handler(call, *arguments))
+        if body is None:
+            return self._reserve_and_answer(call, arguments, b"")
+        if body.stream_idle_ms:
+            call.upload = Upload(call.request, body.max_bytes, body.stream_idle_ms)
+            return self._reserve_and_answer(call, arguments, b"")
+        received = read_body(call.request, body.max_bytes, code=body.too_large)
+        return then(received, lambda untrusted: self._reserve_and_answer(call, arguments, untrusted))
 
-    async def _respond(self, call: Call, arguments: Sequence[object]) -> web.StreamResponse:
-        if IF_UNCHANGED.name not in call.query:
-            return await self._run_handler(call, arguments)
+    def _reserve_and_answer(self, call: Call, arguments: list[Any], body: bytes) -> Eventual[Response]:
+        if self._body is not None and call.upload is None:
+            arguments.append(self._decode_body(self._body, body))
+        wait = call.reserve_memory(self.operation.response_bytes) if self._reserves_on_arrival else None
+        if wait is None:
+            return self._answer(call, arguments, body)
+        return then(wait, lambda _: self._answer(call, arguments, body))
+
+    def _answer(self, call: Call, arguments: list[Any], body: bytes) -> Eventual[Response]:
+        if self._answer_once is not None and _IDEMPOTENCY_KEY in call.request.headers:
+            return self._answer_once(call, body, partial(self._respond, call, arguments))
+        return self._respond(call, arguments)
+
+    def _respond(self, call: Call, arguments: list[Any]) -> Eventual[Response]:
+        if _IF_UNCHANGED not in call.query:
+            return self._run_handler(call, arguments)
         assert self._answer_if_unchanged is not None  # for the type checker
-        return await self._answer_if_unchanged(call, partial(self._run_handler, call, arguments))
+        return self._answer_if_unchanged(call, partial(self._run_handler, call, arguments))
 
-    async def _run_handler(self, call: Call, arguments: Sequence[object]) -> web.StreamResponse:
-        return self._to_response(call, await self._handler(call, *arguments))
-
-    def _to_response(self, call: Call, result: object) -> web.StreamResponse:
-        # `isinstance` is slow for aiohttp's response classes, so test for the most common type first.
-        if type(result) is web.Response or isinstance(result, web.StreamResponse):
-            return result
-        if result is None:
-            return web.Response(status=self.operation.status)
-        return json_response(result, status=self.operation.status, headers=call.headers)
+    def _run_handler(self, call: Call, arguments: list[Any]) -> Eventual[Response]:
+        result = self._handler(*arguments)
+        return result if isinstance(result, Reply) else then(result, call.to_response)
 
     def _decode_body(self, body: Body, untrusted: bytes) -> object:
         try:
@@ -325,10 +341,14 @@ class Resource:
     """The routes of one path, by method."""
 
     def __init__(self, first_route: Route) -> None:
-        self.first_route = first_route
-        """The first route added. Its permission also applies to methods that the path doesn't support."""
+        self._first_route = first_route
+        self.path = first_route.operation.path
         self.public = first_route.operation.right is Permission.PUBLIC
         self.routes: dict[str, Route] = {}
+
+    def route_for(self, method: str) -> Route:
+        """An unsupported method needs the permission of the path's first route to get its 405."""
+        return self.routes.get(method, self._first_route)
 
     @property
     def allow(self) -> str:
@@ -343,9 +363,7 @@ class Router:
     """A routing table. All routes must be added before the server starts."""
 
     def __init__(self) -> None:
-        self.handlers: dict[Operation, Handler] = {}
-        self.try_fast_put: Callable[[FastPut, str, Trace, FastPutCallback], bool] | None = None
-        """The PUT fast path. It is given the request and the peer address, and returns True to accept it."""
+        self.handlers: dict[Operation, Callable[..., Any]] = {}
         self.answer_once: AnswerOnce | None = None
         """Set this before adding routes that write."""
         self.answer_if_unchanged: AnswerIfUnchanged | None = None
@@ -355,9 +373,11 @@ class Router:
         self._routes: dict[Operation, Route] = {}
         self._exact: dict[str, Resource] = {}
         self._templates: dict[str, dict[re.Pattern[str], Resource]] = {}
-        """Templates grouped by the prefix before their first parameter, longest prefix first."""
+        """Templates grouped by the prefix before their first parameter."""
+        self._prefixes: list[str] = []
+        """Those prefixes, longest first."""
 
-    def add(self, handlers: Mapping[Operation, Handler]) -> None:
+    def add(self, handlers: Mapping[Operation, AnyHandler]) -> None:
         self.handlers |= handlers
         self._add_routes(
             Route(operation, handler, self.answer_once, self.answer_if_unchanged)
@@ -378,19 +398,20 @@ class Router:
             resource.routes[operation.method] = route
             if operation.method == "GET":
                 resource.routes["HEAD"] = route
-        self._templates = dict(sorted(self._templates.items(), key=lambda item: -len(item[0])))
+        self._prefixes = sorted(self._templates, key=len, reverse=True)
 
-    def find(self, path: str) -> tuple[Resource, tuple[str, ...]] | None:
-        """Return the resource that matches a path, and the raw path parameters."""
+    def find(self, path: str) -> tuple[Resource | None, tuple[str, ...]]:
+        """Return the resource that matches a path, if any, and the raw path parameters."""
         resource = self._exact.get(path)
         if resource is not None:
             return resource, ()
-        for prefix in filter(path.startswith, self._templates):
-            for pattern, resource in self._templates[prefix].items():
-                if match := pattern.fullmatch(path):
-                    return resource, match.groups()
-            break  # Only the longest matching prefix is tried.
-        return None
+        for prefix in self._prefixes:
+            if path.startswith(prefix):
+                for pattern, resource in self._templates[prefix].items():
+                    if match := pattern.fullmatch(path):
+                        return resource, match.groups()
+                break  # Only the longest matching prefix is tried.
+        return None, ()
 
     def only(self, *, public: bool, admin: bool) -> Router:
         """Return a new router with only the public routes, only the admin routes, or both."""

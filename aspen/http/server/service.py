@@ -13,18 +13,18 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, cast
 
 from aiohttp import web
 
 from aspen import limits as defaults
 from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.base.tasks import wait_at_most
+from aspen.http.server.reply import Response
 from aspen.http.server.response_budget import ResponseBudget
 from aspen.tcp.clients import Clients
 from aspen.tcp.pool import ConnectionPool, Evictable
 
-Request: TypeAlias = web.BaseRequest
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 
@@ -86,7 +86,7 @@ class StreamSignal:
         if not self._signal.done():
             self._signal.set_result(None)
 
-    async def wait(self, pending: asyncio.Task[Any], timeout_ms: float) -> bool:
+    async def wait(self, pending: asyncio.Future[Any], timeout_ms: float) -> bool:
         """Wait until `pending` is done, a signal arrives or the timeout expires.
 
         Return True if the response should continue, or False if it must end.
@@ -150,18 +150,18 @@ class SendBudget:
 class HttpService:
     def __init__(
         self,
-        answer: Callable[..., Awaitable[web.StreamResponse]],
-        try_fast_put: Callable[..., bool],
+        answer: Callable[[Any], Awaitable[Response]],
+        find_handling: Callable[[Any], Callable[[], None] | None],
         limits: HttpLimits,
         pool: ConnectionPool[OpenConnection] | None = None,
         response_budget: ResponseBudget | None = None,
     ) -> None:
-        """`answer` is called with each request and its `Exchange`, unless `try_fast_put` accepts it first.
+        """`answer` and `find_handling` are the methods of a `Dispatcher`.
 
         Several listeners can share a `pool` and a `response_budget`.
         """
         self.answer = answer
-        self.try_fast_put = try_fast_put
+        self.find_handling = find_handling
         self.try_hand_over: Callable[..., bool] | None = None
         """Offers a connection's transport and unprocessed data to a front-end worker."""
         self.limits = limits
@@ -181,13 +181,13 @@ class HttpService:
         """The connections that `close` is waiting for."""
 
     @cached_property
-    def request_factory(self) -> Callable[..., Request]:
+    def request_factory(self) -> Callable[..., web.BaseRequest]:
         """aiohttp's default factory, to be shared by the `web.Server` objects of all connections.
 
         A server that uses its own factory is a reference cycle. It would keep each HTTP/2 request in memory
         until the next garbage collection.
         """
-        return web.Server(self.answer).request_factory
+        return web.Server(cast(Any, None)).request_factory
 
     def admit(self, connection: OpenConnection, transport: asyncio.BaseTransport) -> bool:
         """Add a new connection to the pool. Return False if there is no room for it."""
@@ -206,10 +206,10 @@ class HttpService:
         limits = self.limits
         shortest_ms = min(limits.head_ms, limits.send_ms, limits.keepalive_ms)
         self._sweep_timer = loop.call_later(shortest_ms / 1_000 / _SWEEPS_PER_DEADLINE, self.sweep)
-        now = loop.time()
+        now = time.monotonic()
         for connection in self._own_connections(self.pool.not_idle()):
             connection.sweep(now)
-        idle_cutoff = time.monotonic() - limits.keepalive_ms / 1_000
+        idle_cutoff = now - limits.keepalive_ms / 1_000
         for connection in self._own_connections(self.pool.idle_before(idle_cutoff)):
             connection.close()
 

@@ -1,12 +1,17 @@
 """Server-sent events (HTML Living Standard §9.2).
 
-A handler passes `event_stream` a source: an asynchronous generator of event batches. The next batch is
-requested only after the previous one has been written, so a slow client applies backpressure to its own
-source and no queue is needed. A client that reads nothing for `HttpLimits.send_ms` is disconnected.
+A handler subclasses `EventStream`, and returns the result of `serve`. The stream takes further events from
+its source only while its client keeps up, so a slow client needs no queue. A client that reads nothing for
+`HttpLimits.send_ms` is disconnected.
+
+When a source has news, `FanOut` calls `deliver` for each stream that they concern. That writes straight to
+the connection: with many clients, waking a task for each would cost more than the event itself. The task of a
+stream sleeps until a heartbeat is due or the client falls behind. Events are taken and written in one step,
+without waiting, so a heartbeat can never report a position ahead of what was written.
 
 An idle stream sends heartbeats, which detect dead connections and stop proxies from closing live ones. On
 shutdown, each stream ends at an event boundary. A client that reconnects resumes after the last event ID that
-it received (see `resume_point`). `Waker` wakes the sources when there are new events.
+it received (see `resume_point`).
 
 While the node isn't current, `StallGuard` ends each stream after a last heartbeat with the reason. Unless the
 client is known to resume, the response is then left incomplete, so that `curl` doesn't report a success.
@@ -15,22 +20,26 @@ client is known to resume, the response is then left incomplete, so that `curl` 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Final
 
 import msgspec
 import structlog
 from aiohttp import web
+from aiohttp.abc import AbstractStreamWriter
 
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
-from aspen.http.server.connection import Exchange, get_exchange, streaming
 from aspen.http.server.errors import error_response
+from aspen.http.server.exchange import Request
+from aspen.http.server.reply import Reply, Response
 from aspen.http.server.routing import Call
-from aspen.http.server.service import Request, StreamSignal
+from aspen.http.server.service import StreamSignal
 from aspen.http.server.stall_guard import StallGuard, resumes_after_stall
+from aspen.http.server.streams import streaming
 from aspen.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.operations import EVENT_STREAM
 
@@ -45,29 +54,13 @@ _HEADERS: Final = {
 }
 
 
-class ServerSentEvent(NamedTuple):
-    """One event. `data` is encoded as a single line of JSON, with bytes in base64."""
+def encode_event(name: str, data: object, event_id: int | None = None) -> bytes:
+    """Encode an event. `data` becomes a single line of JSON, with bytes in base64.
 
-    data: object
-    id: int | None = None
-    """A reconnecting client sends the last ID that it received as `Last-Event-ID`."""
-    name: str | None = None
-    """The event type. Browsers default to `message`."""
-
-
-Batches = AsyncGenerator[Sequence[ServerSentEvent], None]
-"""A source of events. It is always closed when the stream ends. If it raises an `AspenError`, the stream ends
-with an `end` event whose data is the JSON error body."""
-
-
-def encode_event(event: ServerSentEvent) -> bytes:
-    # JSON escapes line breaks, so data is one line.
-    lines = b"data: " + msgspec.json.encode(event.data) + b"\n\n"
-    if event.name is not None:
-        lines = b"event: " + event.name.encode() + b"\n" + lines
-    if event.id is not None:
-        lines = b"id: %d\n" % event.id + lines
-    return lines
+    A reconnecting client sends the last ID that it received as `Last-Event-ID`.
+    """
+    id_line = b"" if event_id is None else b"id: %d\n" % event_id
+    return b"%bevent: %b\ndata: %b\n\n" % (id_line, name.encode(), msgspec.json.encode(data))
 
 
 def resume_point(request: Request, requested_id: int | None) -> int | None:
@@ -84,141 +77,155 @@ def resume_point(request: Request, requested_id: int | None) -> int | None:
     return int(last_id) + 1
 
 
-async def event_stream(
-    call: Call, batches: Batches, stall_guard: StallGuard, progress: Callable[[str], ServerSentEvent]
-) -> web.StreamResponse:
-    """Stream events until the source ends, the client disconnects, or the node stops or stalls.
+class EventStream(ABC):
+    """The response to one request for events.
 
-    `progress` is called for each heartbeat, with the reason why the node isn't current, if any. It returns an
-    event whose ID shows how far the client has caught up. Raises `HttpError` 503 if too many streams are
-    open.
+    If a subclass raises an `AspenError`, the stream ends with an `end` event whose data is the error's body.
     """
-    request = call.request
-    exchange = get_exchange(request)
-    headers = {**_HEADERS, **exchange.response_headers}
-    if request.method == "HEAD":
-        await batches.aclose()
-        return web.Response(headers=headers)
-    signal = StreamSignal()
-    try:
-        with streaming(request, signal), stall_guard.waiting(call, signal.stall):
+
+    def __init__(self, call: Call, stall_guard: StallGuard) -> None:
+        self._call = call
+        self._stall_guard = stall_guard
+        self._exchange = call.request.exchange
+        self._signal = StreamSignal()
+        self._loop = asyncio.get_running_loop()
+        self._is_chunked = False
+        self._sent_at = 0.0
+        self._is_behind = True
+        """Whether the source may have events for which it won't call `deliver`."""
+        self._wakeup: asyncio.Future[None] | None = None
+        """What the task waits for while the stream is idle."""
+
+    @abstractmethod
+    def take_events(self) -> tuple[bytes, bool]:
+        """Return the next encoded events, if any, and whether to ask again.
+
+        After returning False, the source must arrange for a call of `deliver` when it has news.
+        """
+
+    @abstractmethod
+    def progress(self, stalled: str) -> bytes:
+        """Return a heartbeat with the client's position. `stalled` says why the node isn't current."""
+
+    def first_events(self) -> bytes:
+        return self._heartbeat()
+
+    def deliver(self) -> None:
+        """Write the source's new events. Leave them to the task unless it is idle and the client keeps up."""
+        self._is_behind = True
+        wakeup = self._wakeup
+        if wakeup is None or wakeup.done() or self._signal.ended:
+            return
+        try:
+            if self._exchange.stalled_since is None:
+                self._write_next_events()
+        except Exception as error:
+            wakeup.set_exception(error)
+        else:
+            if self._is_behind:
+                wakeup.set_result(None)
+
+    async def serve(self) -> Response:
+        """Stream events until the source fails, the client disconnects, or the node stops or stalls.
+
+        Raises `HttpError` 503 if too many streams are open.
+        """
+        request = self._call.request
+        headers = {**_HEADERS, **self._exchange.response_headers}
+        if request.method == "HEAD":
+            return Reply(headers=headers)
+        with streaming(request, self._signal), self._stall_guard.waiting(self._call, self._signal.stall):
             response = web.StreamResponse(headers=headers)
             try:
-                await response.prepare(request)
-                await response.write(b"retry: %d\n\n" % HTTP_STREAM_RETRY_MS)
-                await _send_events_and_heartbeats(
-                    exchange,
-                    signal,
-                    response,
-                    batches,
-                    lambda: progress(signal.stalled or stall_guard.reason),
-                )
-                if signal.stalled and not resumes_after_stall(call):
-                    exchange.close()
+                writer = await response.prepare(request.for_streaming)
+                assert writer is not None
+                await response.write(b"retry: %d\n\n" % HTTP_STREAM_RETRY_MS)  # This also sends the head.
+                self._is_chunked = "Transfer-Encoding" in response.headers
+                await self._write_until_end(writer)
             except ConnectionError:
                 pass  # the client has disconnected
             except Exception:
                 log_internal_error(log, "event_stream_failed", path=request.path[:200])
-                exchange.abort()  # Omit the final chunk, so that the client sees an error.
+                self._exchange.abort()  # Omit the final chunk, so that the client sees an error.
             return response
-    finally:
-        await batches.aclose()
+
+    async def _write_until_end(self, writer: AbstractStreamWriter) -> None:
+        try:
+            self._sent_at = self._loop.time()
+            self._write(self.first_events())
+            while not (self._signal.ended or self._exchange.is_closing()):
+                await self._write_or_wait(writer)
+        except InvariantViolation:
+            raise
+        except AspenError as error:
+            self._write(encode_event("end", msgspec.Raw(error_response(error).body)))
+            return
+        if self._signal.stalled:
+            self._write(self._heartbeat())
+            if not resumes_after_stall(self._call):
+                self._exchange.close()
+
+    async def _write_or_wait(self, writer: AbstractStreamWriter) -> None:
+        interval_ms = self._exchange.service.limits.heartbeat_ms
+        if self._signal.half_closed:
+            interval_ms = min(interval_ms, HTTP_HALF_CLOSED_HEARTBEAT_MS)
+        until_heartbeat_ms = interval_ms - (self._loop.time() - self._sent_at) * 1_000
+        if self._exchange.stalled_since is not None:
+            await writer.drain()
+            self._sent_at = self._loop.time()
+        elif until_heartbeat_ms <= 0:
+            self._write(self._heartbeat())
+        elif self._is_behind:
+            self._write_next_events()
+            await asyncio.sleep(0)  # A long backlog must not starve other connections.
+        else:
+            wakeup = self._wakeup = self._loop.create_future()
+            try:
+                await self._signal.wait(wakeup, until_heartbeat_ms)
+            finally:
+                self._wakeup = None
+            if wakeup.done():
+                wakeup.result()  # Raise what `deliver` has caught.
+
+    def _heartbeat(self) -> bytes:
+        return self.progress(self._signal.stalled or self._stall_guard.reason)
+
+    def _write_next_events(self) -> None:
+        events, self._is_behind = self.take_events()
+        self._write(events)
+
+    def _write(self, events: bytes) -> None:
+        if events:  # An empty chunk would end the response.
+            self._exchange.write(b"%x\r\n%b\r\n" % (len(events), events) if self._is_chunked else events)
+            self._sent_at = self._loop.time()
 
 
-async def _send_events_and_heartbeats(
-    exchange: Exchange,
-    signal: StreamSignal,
-    response: web.StreamResponse,
-    batches: Batches,
-    progress: Callable[[], ServerSentEvent],
-) -> None:
-    heartbeat_ms = exchange.service.limits.heartbeat_ms
-    now = asyncio.get_running_loop().time
-    write_lock = asyncio.Lock()
-    sent_at = now()
-    unsent: Sequence[ServerSentEvent] = ()
-
-    async def send() -> None:
-        nonlocal sent_at, unsent
-        has_ended = False
-        while not has_ended:
-            batch = await _next_batch(batches)
-            if batch is None:
-                return
-            unsent = batch
-            async with write_lock:
-                unsent = ()
-                if batch:
-                    await response.write(b"".join(map(encode_event, batch)))
-                sent_at = now()
-            has_ended = any(event.name == "end" for event in batch)
-
-    # One task sends all events. With many clients, a task per event would cost more than the event itself.
-    sender = asyncio.create_task(send())
-    try:
-        while True:
-            interval_ms = (
-                min(heartbeat_ms, HTTP_HALF_CLOSED_HEARTBEAT_MS) if signal.half_closed else heartbeat_ms
-            )
-            until_heartbeat_ms = interval_ms - (now() - sent_at) * 1_000
-            if until_heartbeat_ms > 0:
-                should_continue = await signal.wait(sender, until_heartbeat_ms)
-                if not should_continue or sender.done():
-                    break
-            elif write_lock.locked():
-                sent_at = now()  # An event is being sent right now, so no heartbeat is needed.
-            else:
-                async with write_lock:
-                    await response.write(encode_event(progress()))
-                sent_at = now()
-        async with write_lock:  # Let the event in progress finish.
-            was_running = sender.cancel()
-            if was_running and signal.stalled:
-                # The source's position is already past a batch that was waiting for the lock.
-                await response.write(b"".join(map(encode_event, (*unsent, progress()))))
-    finally:
-        sender.cancel()
-        await asyncio.wait({sender})
-    if not sender.cancelled():
-        sender.result()
-
-
-async def _next_batch(batches: Batches) -> Sequence[ServerSentEvent] | None:
-    """Return the next batch, or None when the source is exhausted."""
-    try:
-        return await anext(batches, None)
-    except InvariantViolation:
-        raise
-    except AspenError as error:
-        body = error_response(error).body
-        data = msgspec.Raw(body) if isinstance(body, bytes) else None
-        return (ServerSentEvent(data, name="end"),)
-
-
-class Waker:
-    """Wakes watchers in order, in small batches.
-
-    If a thousand watchers woke together, they would all write to their clients before the next request could
-    be handled.
-    """
+class FanOut:
+    """Notifies watchers in order and in slices, so that a thousand of them don't delay Raft or a request."""
 
     def __init__(self) -> None:
-        self._pending: deque[asyncio.Event] = deque()
-        self._waking: asyncio.Task[None] | None = None
+        self._pending: deque[Callable[[], None]] = deque()
+        self._task: asyncio.Task[None] | None = None
 
-    def wake(self, events: Iterable[asyncio.Event]) -> None:
-        self._pending.extend(events)
-        if self._pending and self._waking is None:
-            self._waking = asyncio.get_running_loop().create_task(self._wake_all())
+    def notify(self, watchers: Iterable[Callable[[], None]]) -> None:
+        """Call each of `watchers`. Unless others are still waiting, call the first slice immediately."""
+        self._pending.extend(watchers)
+        if self._task is None:
+            self._notify_slice()
+            if self._pending:
+                self._task = asyncio.get_running_loop().create_task(self._notify_rest())
 
-    async def _wake_all(self) -> None:
+    def _notify_slice(self) -> None:
+        for _ in range(min(WATCHER_WAKE_BATCH, len(self._pending))):
+            self._pending.popleft()()
+
+    async def _notify_rest(self) -> None:
         pace = Pace()
         try:
             while self._pending:
                 with pace:
-                    for _ in range(min(WATCHER_WAKE_BATCH, len(self._pending))):
-                        self._pending.popleft().set()
-                    await asyncio.sleep(0)  # Let the woken watchers write.
+                    self._notify_slice()
+                    await asyncio.sleep(0)  # uvloop sends the data at the end of the iteration.
                 await pace.throttle()
         finally:
-            self._waking = None
+            self._task = None

@@ -17,10 +17,9 @@ import structlog
 from aspen.config.forwarding import is_on_this_machine
 from aspen.config.sso import SsoConfig
 from aspen.errors import HttpError
-from aspen.http.server.connection import get_exchange
+from aspen.http.server.exchange import Request
 from aspen.http.server.forwarded import parse_address
 from aspen.http.server.operators import UNKNOWN_UID, connection_uid
-from aspen.http.server.service import Request
 from aspen.limits import ADMIN_DENIALS_LOGGED, SSO_GROUPS, SSO_NAME_BYTES
 
 log = structlog.get_logger("aspen.http")
@@ -57,7 +56,7 @@ class SsoHeaders:
         if config.user_header is None or config.user_header not in request.headers:
             return None
         if (reason := self._reason_to_distrust(request)) is not None:
-            self._log_ignored(get_exchange(request).host, reason)
+            self._log_ignored(request.exchange.host, reason)
             return None
         name = _single_header(request, config.user_header)
         if not name:
@@ -79,7 +78,7 @@ class SsoHeaders:
         return tuple(dict.fromkeys(filter(is_valid_name, map(str.strip, names))))
 
     def _reason_to_distrust(self, request: Request) -> str | None:
-        exchange = get_exchange(request)
+        exchange = request.exchange
         if exchange.get_extra_info("proxy") is not None:
             return "the connection uses the PROXY protocol"
         address = parse_address(exchange.host)

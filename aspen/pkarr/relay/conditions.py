@@ -8,16 +8,14 @@ send the timestamp as a date in `If-Unmodified-Since`.
 
 from __future__ import annotations
 
-import re
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final
 
-from aspen.http.server.service import Request
+from aspen.http.server.exchange import Request
+from aspen.http.server.request import entity_tags, header_date_s
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.state.packets.table import PacketRecord
 
-_TAG: Final = re.compile(r'(?:W/)?"[^"]*"|[^\s,]+')
-"""Matches one entity tag in a list: either quoted, with an optional weak prefix `W/`, or a bare word."""
 _ANY: Final = "*"
 
 
@@ -30,22 +28,29 @@ def etag(packet: AnyPacket) -> str:
     return f'"{packet.timestamp_us:x}-{blake2b(packet.payload, digest_size=8).hexdigest()}"'
 
 
-class Conditions(NamedTuple):
+class Conditions:
     """The preconditions of a PUT. A field is None if the request doesn't have the corresponding header."""
 
-    match: frozenset[str] | None
-    none_match: frozenset[str] | None
-    unmodified_since_us: int | None
-    """The `If-Unmodified-Since` date, extended to the last microsecond of its second. None if invalid."""
+    def __init__(
+        self, match: frozenset[str] | None, none_match: frozenset[str] | None, unmodified_since_us: int | None
+    ) -> None:
+        self.match = match
+        self.none_match = none_match
+        self.unmodified_since_us = unmodified_since_us
+        """The `If-Unmodified-Since` date, extended to the last microsecond of its second. None if invalid."""
 
-    @classmethod
-    def from_request(cls, request: Request) -> Conditions:
-        since = request.if_unmodified_since if "If-Unmodified-Since" in request.headers else None
-        return cls(
-            _parse_tags(request, "If-Match"),
-            _parse_tags(request, "If-None-Match", allow_weak=True),
-            None if since is None else int(since.timestamp()) * 1_000_000 + 999_999,
+    @staticmethod
+    def from_request(request: Request) -> Conditions:
+        since_s = header_date_s(request, "If-Unmodified-Since")
+        return Conditions(
+            entity_tags(request, "If-Match"),
+            entity_tags(request, "If-None-Match", allow_weak=True),
+            None if since_s is None else since_s * 1_000_000 + 999_999,
         )
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.has_entity_tags and self.unmodified_since_us is None
 
     @property
     def has_entity_tags(self) -> bool:
@@ -68,14 +73,3 @@ class Conditions(NamedTuple):
         if unless_after_us is not None and stored is not None and stored.timestamp_us > unless_after_us:
             return "the stored packet is newer than If-Unmodified-Since"
         return ""
-
-
-NO_CONDITIONS: Final = Conditions(match=None, none_match=None, unmodified_since_us=None)
-
-
-def _parse_tags(request: Request, name: str, *, allow_weak: bool = False) -> frozenset[str] | None:
-    """Return the quoted and unquoted entity tags in a header, or None if the header is absent."""
-    if name not in request.headers:
-        return None
-    tags = _TAG.findall(",".join(request.headers.getall(name)))
-    return frozenset(tag.removeprefix("W/") if allow_weak else tag for tag in tags)

@@ -21,8 +21,8 @@ from aspen.base.networks import Networks
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
+from aspen.http.server.exchange import Request
 from aspen.http.server.forwarded import ClientAddressResolver
-from aspen.http.server.service import Request
 from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
 from aspen.state.setting_kinds import TEXT, Description, SettingKind
@@ -39,8 +39,8 @@ ALLOWED: Final = SettingKind[str](
 LIMITS: Final = ("put_per_address", "put_per_key", "put_in_all", "get_per_address", "watches")
 _DENIED_MESSAGE: Final = "this key is on the pkarr relay's deny list"
 _CLOSED_MESSAGE: Final = (
-    "this pkarr relay accepts packets only for allowed keys: its operator can allow this key, or set "
-    "pkarr.open_publishing"
+    "this pkarr relay accepts packets only with a token in its URL, or for allowed keys: its operator can "
+    "run `aspen token create NAME --write relay`, allow this key, or set pkarr.open_publishing"
 )
 
 
@@ -60,7 +60,8 @@ class PublishRules:
     allowed: frozenset[bytes]
     """If this set or the cluster's allow list is non-empty, only the listed keys may publish."""
     is_open: bool
-    """If False, clients may publish only for the listed keys, even if there are none."""
+    """If False, clients may publish only with a token or for the listed keys, even if there are none."""
+    is_open_to_readers: bool
 
 
 class PublishPolicy:
@@ -78,7 +79,7 @@ class PublishPolicy:
 
     def use_rules(self, rules: PublishRules) -> None:
         """Enforce other rules. The rate limits start counting afresh."""
-        self._rules = rules
+        self.rules = rules
         self._address_put_limiter = RateLimiter(rules.put_per_address)
         self._key_put_limiter = RateLimiter(rules.put_per_key)
         self._global_put_limiter = RateLimiter(rules.put_in_all, peers=1)
@@ -95,7 +96,7 @@ class PublishPolicy:
         else:  # An IPv4 address needs no parsing.
             peer = address
             is_loopback = address.startswith("127.")
-        return None if is_loopback and not self._rules.limit_loopback else peer
+        return None if is_loopback and not self.rules.limit_loopback else peer
 
     def limit_puts(self, client: str | None) -> None:
         """Count a PUT against its client's rate limit. Call this before reading the body."""
@@ -108,11 +109,11 @@ class PublishPolicy:
 
     def has_lists(self) -> bool:
         """Return True if this node has an allow list, or the cluster has an allow list or a deny list."""
-        return bool(self._rules.allowed) or self._settings.any_under(_LISTS_PREFIX)
+        return bool(self.rules.allowed) or self._settings.any_under(_LISTS_PREFIX)
 
     def check_open(self, public_key: bytes) -> None:
         """Raise `HttpError` if publishing is closed for a key. Unlike the lists, this spares DHT lookups."""
-        rules = self._rules
+        rules = self.rules
         if rules.is_open or public_key in rules.allowed:
             return
         if not ALLOWED.exists(self._settings, encode_key(public_key)):
@@ -126,37 +127,40 @@ class PublishPolicy:
         address: str | None = None,
         writer: str | None = None,
         has_lists: bool = True,
+        has_token: bool = False,
     ) -> None:
         """Raise `HttpError` unless a packet may be published for a key.
 
         If `adds_key` is set, the key is new, and the store must have room for another key from `address`.
         If `writer` is set, that client's packet is about to be written, and counts against the per-key and
-        global rate limits. Passing `has_lists=False` skips reading the cluster's lists.
+        global rate limits. Passing `has_lists=False` skips reading the cluster's lists. A relay token
+        overrides the allow list.
         """
-        self._check_lists(public_key, has_lists)
+        if public_key in self.rules.denied or (has_lists and self.is_denied(public_key)):
+            raise HttpError(403, "denied", _DENIED_MESSAGE)
+        if has_lists and not has_token:
+            self._check_allowed(public_key)
         if adds_key:
             self.admission.check(address)
         if writer is not None:
             self._consume(self._key_put_limiter, public_key, "put_per_key", "packets under this key")
             self._consume(self._global_put_limiter, None, "put_in_all", "packets from all clients together")
 
-    def _check_lists(self, public_key: bytes, has_lists: bool) -> None:
-        rules = self._rules
+    def is_denied(self, public_key: bytes) -> bool:
+        return public_key in self.rules.denied or DENIED.exists(self._settings, encode_key(public_key))
+
+    def _check_allowed(self, public_key: bytes) -> None:
+        rules = self.rules
         settings = self._settings
-        if public_key in rules.denied:
-            raise HttpError(403, "denied", _DENIED_MESSAGE)
-        if not has_lists:
-            return
-        z32 = encode_key(public_key)
-        if DENIED.exists(settings, z32):
-            raise HttpError(403, "denied", _DENIED_MESSAGE)
         is_restricted = bool(rules.allowed) or settings.any_under(ALLOWED.prefix)
-        if is_restricted and public_key not in rules.allowed and not ALLOWED.exists(settings, z32):
+        if not is_restricted or public_key in rules.allowed:
+            return
+        if not ALLOWED.exists(settings, encode_key(public_key)):
             raise HttpError(403, "not_allowed", "this key is not on the pkarr relay's allow list")
 
     def allowed_keys(self) -> frozenset[bytes]:
         """Return the union of this node's allow list and the cluster's."""
-        return self._rules.allowed | set(map(decode_key, ALLOWED.keys(self._settings)))
+        return self.rules.allowed | set(map(decode_key, ALLOWED.keys(self._settings)))
 
     @contextmanager
     def watching(self, request: Request) -> Iterator[None]:
@@ -165,7 +169,7 @@ class PublishPolicy:
         if not self._watches.admit(watch, self.client_for_request(request)):
             self.limited["watches"] += 1
             reason = f"your address already has {PKARR_WATCHES_PER_CLIENT} open streams"
-            raise _rate_limit_error(reason, wait_s=1)
+            raise _rate_limit_error("watches", reason, wait_s=1)
         try:
             yield
         finally:
@@ -177,9 +181,8 @@ class PublishPolicy:
         wait_s = limiter.take(peer, time.monotonic())
         if wait_s > 0:
             self.limited[limit_name] += 1
-            raise _rate_limit_error(
-                f"too many {description}: the limit is {limiter.rate.per_s:g} per second", wait_s
-            )
+            reason = f"too many {description}: the limit is {limiter.rate.per_s:g} per second"
+            raise _rate_limit_error(limit_name, reason, wait_s)
 
 
 @lru_cache(RATE_LIMIT_PEERS)
@@ -188,5 +191,6 @@ def _classify_address(address: str) -> tuple[str, bool]:
     return rate_limit_key(address), ip_address(address).is_loopback
 
 
-def _rate_limit_error(reason: str, wait_s: float) -> HttpError:
-    return HttpError(429, "rate_limited", reason, headers={"Retry-After": retry_after(wait_s)})
+def _rate_limit_error(limit_name: str, reason: str, wait_s: float) -> HttpError:
+    headers = {"Retry-After": retry_after(wait_s)}
+    return HttpError(429, "rate_limited", reason, headers=headers, details={"limit": limit_name})

@@ -1,7 +1,8 @@
 """The HTTP handlers that publish and resolve signed packets (https://pkarr.org, "Relays").
 
 The pkarr relay serves two paths: `/pkarr/{key}`, which iroh uses, and `/{key}`, which pkarr's own clients
-use. On both, the body is a payload: signature ‖ timestamp ‖ DNS message.
+use. On both, the body is a payload: signature ‖ timestamp ‖ DNS message. On the first, a token may precede
+the key (see `aspen.pkarr.relay.access`).
 
 A PUT is parsed here and passed to `aspen.pkarr.relay.intake`, which replicates the packet and queues it for
 the DHT. On `/{key}`, the response also waits for the result of the DHT publication.
@@ -12,22 +13,19 @@ the DHT is verified but not necessarily replicated, and is marked by the `Aspen-
 
 from __future__ import annotations
 
-import asyncio
 import time
 from enum import StrEnum
 from functools import partial
 from typing import Final
-from wsgiref.handlers import format_date_time
-
-from aiohttp import web
 
 from aspen import errors, limits
+from aspen.base.eventual import Eventual, then
 from aspen.base.z32 import KEY_CHARS
 from aspen.http.server.errors import problem
-from aspen.http.server.put_fast_path import FastPut
-from aspen.http.server.request import freshness_headers, read_body
-from aspen.http.server.routing import Call, FastPutCallback, Handler, Router
-from aspen.http.server.service import Request
+from aspen.http.server.exchange import Request
+from aspen.http.server.reply import Reply, http_date
+from aspen.http.server.request import freshness_headers, has_cached, header_date_s, read_body
+from aspen.http.server.routing import AnyHandler, Call, Router
 from aspen.operations import UNKNOWN_PATH, pkarr
 from aspen.operations.pkarr import RELAY_PAYLOAD, SIGNED_PACKET
 from aspen.pkarr.core.krpc import InvalidItem
@@ -35,16 +33,21 @@ from aspen.pkarr.core.packet import MESSAGE_START, SignedPacket, parse_key
 from aspen.pkarr.dht import DhtPutResult
 from aspen.pkarr.dht_choice import supersedes
 from aspen.pkarr.dht_network import DhtItem
-from aspen.pkarr.relay.conditions import NO_CONDITIONS, AnyPacket, Conditions, etag
-from aspen.pkarr.relay.intake import Intake, Put
+from aspen.pkarr.relay.access import RelayAccess, split_path
+from aspen.pkarr.relay.conditions import AnyPacket, etag
+from aspen.pkarr.relay.intake import Intake, PacketNetwork, Put
+from aspen.pkarr.relay.refusals import Refusals
 from aspen.state.packets.overdue import Choice
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
-from aspen.telemetry.tracing import CURRENT, Trace
 
 _KEY_LIKE_CHARS: Final = 40
 """A single path segment is treated as a key if it is at least this long."""
 _SOURCE_HEADER: Final = "Aspen-Source"
+
+_Found = tuple[DhtItem, errors.AspenError | None]
+"""The DHT's item, and the error of a source that has failed."""
+_NOTHING_FOUND: Final[_Found] = (None, None)
 
 
 class GetPolicy(StrEnum):
@@ -56,7 +59,16 @@ class GetPolicy(StrEnum):
 
 
 class Relay:
-    def __init__(self, proposer: Proposer, packets: LmdbPackets, intake: Intake) -> None:
+    def __init__(
+        self,
+        proposer: Proposer,
+        packets: LmdbPackets,
+        intake: Intake,
+        access: RelayAccess,
+        refusals: Refusals,
+    ) -> None:
+        self._access = access
+        self._refusals = refusals
         self._proposer = proposer
         self._packets = packets
         self._intake = intake
@@ -65,79 +77,37 @@ class Relay:
         self._retention = intake.retention
 
     def add_routes(self, router: Router) -> None:
-        router.try_fast_put = self.try_fast_put
         router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
         router.add({pkarr.BARE_PUT: _at_root_path(self.put_and_report)})
         router.add({pkarr.BARE_GET: _at_root_path(partial(self.get, RELAY_PAYLOAD))})
 
     # --- PUT ----------------------------------------------------------------------------------
 
-    async def put(self, call: Call, key_untrusted: str) -> web.StreamResponse:
-        await self._accept(call, key_untrusted)
-        return web.Response(status=204)
+    def put(self, call: Call, path_untrusted: str) -> Eventual[Reply]:
+        return then(self._accept(call, path_untrusted), lambda _: Reply(status=204))
 
-    async def _accept(self, call: Call, key_untrusted: str) -> SignedPacket:
+    def _accept(self, call: Call, path_untrusted: str) -> Eventual[SignedPacket]:
         """Submit the request's packet, and return it once it has been replicated."""
         request = call.request
-        trace = CURRENT.get()
-        assert trace is not None
+        url_token, key_untrusted = split_path(path_untrusted)
         address = self._policy.addresses.from_request(request)
-        client = self._policy.client_for_address(address)
+        put = Put(request, call.trace, address, self._policy.client_for_address(address))
         try:
-            self._policy.limit_puts(client)
-            key = parse_key(key_untrusted)
-            payload_untrusted = await read_body(request, limits.PKARR_PAYLOAD_BYTES, code="size")
+            put.has_token = self._access.admit_publisher(request, url_token, put.client)
+            key = request.verified_key or parse_key(key_untrusted)
+            body = read_body(request, limits.PKARR_PAYLOAD_BYTES, code="size")
+            stored = then(body, lambda payload_untrusted: self._intake.publish(put, key, payload_untrusted))
         except errors.AspenError as error:
-            self._intake.count_error(error)
+            self._count_error(put, key_untrusted, error)
             raise
-        outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        return then(stored, lambda packet: packet, lambda error: self._count_error(put, key_untrusted, error))
 
-        def respond(error: Exception | None) -> None:
-            if not outcome.cancelled():
-                outcome.set_result(error)
+    def _count_error(self, put: Put, key_untrusted: str, error: Exception) -> None:
+        self._intake.count_error(error)
+        if isinstance(error, errors.HttpError):
+            self._refusals.note(put, key_untrusted, error)
 
-        self._intake.submit(
-            Put(key, payload_untrusted, address, client, Conditions.from_request(request), trace, respond)
-        )
-        if (failure := await outcome) is not None:
-            raise failure
-        return SignedPacket.verified(key, payload_untrusted)
-
-    def try_fast_put(self, put: FastPut, host: str, trace: Trace, respond: FastPutCallback) -> bool:
-        """Handle a PUT on the fast path. Return False if the request needs the regular handler."""
-        path, _, key_untrusted = put.path.rpartition("/")
-        waits_for_dht = self._network is not None and self._network.publishes
-        is_fast_path = path == "/pkarr" or (path == "" and not waits_for_dht)  # `/pkarr/{key}` or `/{key}`
-        if not is_fast_path or len(put.body_untrusted) > limits.PKARR_PAYLOAD_BYTES:
-            return False
-        try:
-            key = put.verified_key or parse_key(key_untrusted)
-        except errors.PacketError:
-            return False
-        address = self._policy.addresses.from_headers(host, put.headers)
-        client = self._policy.client_for_address(address)
-        try:
-            self._policy.limit_puts(client)
-        except errors.HttpError as error:
-            self._intake.count_error(error)
-            asyncio.get_running_loop().call_soon(respond, error)
-        else:
-            self._intake.submit(
-                Put(
-                    key,
-                    put.body_untrusted,
-                    address,
-                    client,
-                    NO_CONDITIONS,
-                    trace,
-                    respond,
-                    is_verified=put.verified_key is not None,
-                    expects_more=put.expects_more,
-                )
-            )
-        return True
-
-    async def put_and_report(self, call: Call, key_untrusted: str) -> web.StreamResponse:
+    def put_and_report(self, call: Call, key_untrusted: str) -> Eventual[Reply]:
         """Handle `PUT /{key}`, and report how many DHT nodes stored the packet, as pkarr's own relay does.
 
         The count is sent in a header even if it is 0, because pkarr's clients treat a missing header as 1.
@@ -145,30 +115,40 @@ class Relay:
         packet and serves it.
         """
         deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
-        packet = await self._accept(call, key_untrusted)
-        nodes = 0
-        if self._network is not None and self._network.publishes:
-            dht_result = await self._network.wait_for_result(packet, max(0.0, deadline_s - time.monotonic()))
-            if dht_result.is_outdated:
-                raise _outdated_error(dht_result)
-            nodes = dht_result.node_count
-        return web.Response(status=204, headers={pkarr.STORED_NODES: str(nodes)})
+        stored = self._accept(call, key_untrusted)
+        network = self._network
+        if network is None or not network.publishes:
+            return then(stored, lambda _: _stored_by(0))
+        return then(stored, lambda packet: _report_dht_result(network, packet, deadline_s))
 
     # --- GET ----------------------------------------------------------------------------------
 
-    async def get(self, media_type: str, call: Call, key_untrusted: str) -> web.StreamResponse:
+    def get(self, media_type: str, call: Call, path_untrusted: str) -> Eventual[Reply]:
         """Respond with the newest packet from the sources that the request's policy allows."""
         client = self._policy.client_for_request(call.request)
-        self._policy.limit_gets(client)
+        url_token, key_untrusted = split_path(path_untrusted)
+        is_private = self._access.admit_reader(call.request, url_token, client)
         public_key = parse_key(key_untrusted)
         policy = call.query["policy"]
-        dht_item: DhtItem = None
-        failure: errors.AspenError | None = None
+        found: Eventual[_Found]
         if policy == GetPolicy.NETWORK_ONLY:
-            dht_item, failure = await self._query_all_sources(public_key, client)
+            found = self._query_all_sources(public_key, client)
+        elif policy == GetPolicy.CACHE_FIRST:
+            found = self._query_dht_if_needed(public_key, client)
+        else:
+            found = _NOTHING_FOUND
+        reply = then(found, lambda pair: self._serve_newest(call, media_type, public_key, pair[0], pair[1]))
+        return then(reply, _make_private) if is_private else reply
+
+    def _serve_newest(
+        self,
+        call: Call,
+        media_type: str,
+        public_key: bytes,
+        dht_item: DhtItem,
+        failure: errors.AspenError | None,
+    ) -> Reply:
         require_data(self._proposer)
-        if policy == GetPolicy.CACHE_FIRST:
-            dht_item = await self._query_dht_if_needed(public_key, client)
         headers = freshness_headers(self._proposer)
         stored = self._packets.get(public_key)
         live = self._intake.if_live(stored)
@@ -187,20 +167,21 @@ class Relay:
             raise failure  # A 404 would be wrong, because the source that failed may have a packet.
         return _not_found(stored, headers)
 
-    async def _query_dht_if_needed(self, public_key: bytes, client: str | None) -> DhtItem:
+    def _query_dht_if_needed(self, public_key: bytes, client: str | None) -> Eventual[_Found]:
         """Return the DHT's item if it may be the answer. Raises `NetworkError` if that can't be known."""
         network = self._network
         if network is None or not network.performs_lookups:
-            return None
+            return _NOTHING_FOUND
+        require_data(self._proposer)
         is_stored = self._intake.if_live(self._packets.get(public_key)) is not None
         choice = network.chooser.choose(public_key, is_stored=is_stored)
         if choice is Choice.REFRESH:
-            await network.chooser.refresh(public_key)
-        return await network.resolve(public_key, client) if choice in (Choice.DHT, Choice.LOOK_UP) else None
+            return then(network.chooser.refresh(public_key), lambda _: _NOTHING_FOUND)
+        if choice in (Choice.DHT, Choice.LOOK_UP):
+            return then(network.resolve(public_key, client), lambda item: (item, None))
+        return _NOTHING_FOUND
 
-    async def _query_all_sources(
-        self, public_key: bytes, client: str | None
-    ) -> tuple[DhtItem, errors.AspenError | None]:
+    async def _query_all_sources(self, public_key: bytes, client: str | None) -> _Found:
         """Wait until the replica is up to date, and query the DHT if lookups are enabled.
 
         Return the DHT's item and, if one of the two steps failed, its error. Raises `ProposalError` or
@@ -222,19 +203,17 @@ class Relay:
                 raise
             return None, error
 
-    def _serve(
-        self, request: Request, packet: AnyPacket, media_type: str, headers: dict[str, str]
-    ) -> web.StreamResponse:
+    def _serve(self, request: Request, packet: AnyPacket, media_type: str, headers: dict[str, str]) -> Reply:
         tag = etag(packet)
         headers["ETag"] = tag
         modified_us = min(packet.timestamp_us, self._intake.wall_us())
-        headers["Last-Modified"] = format_date_time(modified_us // 1_000_000)
+        headers["Last-Modified"] = http_date(modified_us // 1_000_000)
         headers["Cache-Control"] = f"public, max-age={self._cache_seconds(packet, media_type)}"
         headers["Vary"] = "Accept"
         if _is_unmodified(request, tag, modified_us):
-            return web.Response(status=304, headers=headers)
+            return Reply(status=304, headers=headers)
         headers["Content-Type"] = _media_type(request, media_type)
-        return web.Response(body=packet.payload, headers=headers)
+        return Reply(body=packet.payload, headers=headers)
 
     def _cache_seconds(self, packet: AnyPacket, media_type: str) -> int:
         """Return the `max-age` of a response.
@@ -254,6 +233,24 @@ class Relay:
         return max(0, remaining_ms) // 1_000
 
 
+async def _report_dht_result(network: PacketNetwork, packet: SignedPacket, deadline_s: float) -> Reply:
+    dht_result = await network.wait_for_result(packet, max(0.0, deadline_s - time.monotonic()))
+    if dht_result.is_outdated:
+        raise _outdated_error(dht_result)
+    return _stored_by(dht_result.node_count)
+
+
+def _make_private(reply: Reply) -> Reply:
+    """Keep a response out of shared caches, which would serve it to strangers or after a revocation."""
+    directives = reply.headers.get("Cache-Control", "public")
+    reply.headers["Cache-Control"] = directives.replace("public", "private")
+    return reply
+
+
+def _stored_by(dht_nodes: int) -> Reply:
+    return Reply(status=204, headers={pkarr.STORED_NODES: str(dht_nodes)})
+
+
 def _outdated_error(dht_result: DhtPutResult) -> errors.HttpError:
     if dht_result.newer is None:
         return errors.HttpError(409, "older", "the DHT has a more recent item for this key")
@@ -261,21 +258,22 @@ def _outdated_error(dht_result: DhtPutResult) -> errors.HttpError:
     return errors.HttpError(409, "older", "the DHT has a more recent packet for this key", details=details)
 
 
-def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> web.Response:
+def _not_found(stored: PacketRecord | None, headers: dict[str, str]) -> Reply:
     if stored is not None and stored.tombstone:
         reason = "the packet for this key was unpublished"
         return problem(404, "not_found", reason, headers, timestamp_us=stored.timestamp_us)
     return problem(404, "not_found", "no packet is stored for this key", headers)
 
 
-def _at_root_path(handler: Handler) -> Handler:
+def _at_root_path(handler: AnyHandler) -> AnyHandler:
     """Wrap a handler for `/{key}`, so that a path that doesn't resemble a key gets a 404 instead of a 400."""
 
-    async def handle(call: Call, segment: str) -> object:
+    def handle(call: Call, path: str) -> object:
+        segment = path.removeprefix("/")  # Clients add this slash if the relay's URL has one at its end.
         if "/" in segment or (len(segment) < _KEY_LIKE_CHARS and call.request.method != "PUT"):
             reason = f"{UNKNOWN_PATH} (a pkarr key has {KEY_CHARS} characters)"
             return problem(404, "not_found", reason)
-        return await handler(call, segment)
+        return handler(call, segment)
 
     return handle
 
@@ -287,10 +285,9 @@ def _is_unmodified(request: Request, tag: str, modified_us: int) -> bool:
     safe, a packet counts as unmodified only if its timestamp is no later than the start of the given second.
     """
     if "If-None-Match" in request.headers:
-        client_tags = request.if_none_match or ()
-        return any(client_tag.value in (tag.strip('"'), "*") for client_tag in client_tags)
-    since = request.if_modified_since
-    return since is not None and modified_us <= int(since.timestamp()) * 1_000_000
+        return has_cached(request, tag)
+    since_s = header_date_s(request, "If-Modified-Since")
+    return since_s is not None and modified_us <= since_s * 1_000_000
 
 
 def _media_type(request: Request, default: str) -> str:

@@ -9,23 +9,22 @@ the client hasn't seen may have been deleted, it gets the error `compacted` and 
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
-from aiohttp import web
-
 from aspen.base.z32 import encode_key
 from aspen.errors import HttpError
+from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Router
-from aspen.http.server.sse import ServerSentEvent, Waker, event_stream, resume_point
+from aspen.http.server.sse import EventStream, FanOut, encode_event, resume_point
 from aspen.http.server.stall_guard import StallGuard
 from aspen.limits import PKARR_WATCH_BATCH
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import parse_key
+from aspen.pkarr.relay.access import RelayAccess
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
 from aspen.state.ports import Proposer, require_data
@@ -52,15 +51,15 @@ class PacketWatch:
         self.stall_guard = stall_guard
         self._notified_index = 0
         """The watchers in `_idle_watchers` have received all changes up to this index."""
-        self._idle_watchers: dict[bytes | None, set[asyncio.Event]] = {}
-        """The wake-up events of idle watchers, by public key. Watchers of all keys are under None."""
-        self._waker = Waker()
+        self._idle_watchers: dict[bytes | None, set[_Watcher]] = {}
+        """The watchers that wait for a change, by public key. Watchers of all keys are under None."""
+        self._fan_out = FanOut()
 
-    def add_routes(self, router: Router) -> None:
-        router.add({pkarr.WATCH_KEY: self.watch_key, pkarr.WATCH_ALL: self.stream})
+    def add_routes(self, router: Router, access: RelayAccess) -> None:
+        router.add({pkarr.WATCH_KEY: partial(self._admit_and_watch, access), pkarr.WATCH_ALL: self.stream})
 
     def on_entries_applied(self) -> None:
-        """Wake the watchers of keys that have changed."""
+        """Notify the watchers of keys that have changed."""
         applied = self._applied_index()
         if applied == self._notified_index:
             return
@@ -69,18 +68,25 @@ class PacketWatch:
         if not self._idle_watchers:
             return
         page = self._events.page(first_index, PKARR_WATCH_BATCH)
-        # If the changes were deleted or don't fit into one page, wake all watchers. A spurious wake-up only
-        # makes a watcher read the replica again.
+        # If the changes were deleted or don't fit into one page, notify all watchers. At worst, a
+        # watcher reads the replica in vain.
         if page is None or page.more:
             affected = list(self._idle_watchers)
         else:
             affected = [key for event in page.events for key in event.keys]
             if page.events:
                 affected.append(None)  # the watchers of all keys
-        for key in affected:
-            self._waker.wake(self._idle_watchers.pop(key, ()))
+        watchers = [watcher for key in affected for watcher in self._idle_watchers.pop(key, ())]
+        for watcher in watchers:
+            watcher.next_index = max(watcher.next_index, first_index)
+        self._fan_out.notify(watcher.deliver for watcher in watchers)
 
-    async def watch_key(self, call: Call) -> web.StreamResponse:
+    def _admit_and_watch(self, access: RelayAccess, call: Call) -> Coroutine[Any, Any, Response]:
+        # The dispatcher ends the stream with the caller's token, if it knows the caller from the start.
+        call.caller = access.admit_watcher(call.request) or call.caller
+        return self.watch_key(call)
+
+    async def watch_key(self, call: Call) -> Response:
         key_text = call.query.get("key")
         if key_text is None:
             raise HttpError(400, "bad_query", "the query parameter `key` is required")
@@ -88,36 +94,30 @@ class PacketWatch:
         with self._policy.watching(call.request):
             return await self.stream(call, key)
 
-    async def stream(self, call: Call, key: bytes | None = None) -> web.StreamResponse:
+    async def stream(self, call: Call, key: bytes | None = None) -> Response:
         """Stream the changes of one key, or of all keys if `key` is None."""
         require_data(self._proposer)
         resume_index = resume_point(call.request, call.query.get("from"))
         start = self._applied_index() + 1 if resume_index is None else resume_index
         if self._events.page(start, 1) is None:  # Changes since `start` may have been deleted.
             raise _compacted_error(start)
-        watcher = _Watcher(self, key, start)
-        return await event_stream(call, watcher.batches(), self.stall_guard, watcher.progress)
-
-    def idle_position(self, key: bytes | None, wakeup: asyncio.Event) -> int:
-        """Return the index up to which an idle watcher is up to date, or 0 if it has been woken."""
-        return self._notified_index if wakeup in self._idle_watchers.get(key, ()) else 0
-
-    @contextmanager
-    def register_wakeup(self, key: bytes | None) -> Iterator[asyncio.Event]:
-        """Register an event that is set when `key` may have changed.
-
-        To avoid missing a change, enter this context right after reading, without awaiting anything.
-        """
-        event = asyncio.Event()
-        events = self._idle_watchers.setdefault(key, set())
-        events.add(event)
+        watcher = _Watcher(call, self, key, start)
         try:
-            yield event
+            return await watcher.serve()
         finally:
-            events.discard(event)
-            # `on_entries_applied` may have removed this set, and another watcher may have added a new one.
-            if not events and self._idle_watchers.get(key) is events:
-                del self._idle_watchers[key]
+            idle = self._idle_watchers.get(key, set())
+            idle.discard(watcher)
+            if not idle:
+                self._idle_watchers.pop(key, None)
+
+    def position(self, watcher: _Watcher) -> int:
+        """Return the index up to which a watcher is up to date."""
+        is_idle = watcher in self._idle_watchers.get(watcher.key, ())
+        return max(watcher.next_index - 1, self._notified_index if is_idle else 0)
+
+    def mark_idle(self, watcher: _Watcher) -> None:
+        """Notify a watcher of the next change. To miss none, call this right after reading the last page."""
+        self._idle_watchers.setdefault(watcher.key, set()).add(watcher)
 
     def read_page(self, position: int) -> tuple[Sequence[PacketEvent], int, bool]:
         """Read a page of changes, starting at `position`.
@@ -136,46 +136,34 @@ class PacketWatch:
         return page.events, complete_through, page.more
 
 
-class _Watcher:
+class _Watcher(EventStream):
     """Tracks the position of one stream in the log."""
 
-    def __init__(self, watch: PacketWatch, key: bytes | None, start: int) -> None:
+    def __init__(self, call: Call, watch: PacketWatch, key: bytes | None, start: int) -> None:
+        super().__init__(call, watch.stall_guard)
         self._watch = watch
-        self._key = key
-        self._next_index = start
-        self._wakeup: asyncio.Event | None = None
+        self.key = key
+        self.next_index = start
 
-    def progress(self, stalled: str) -> ServerSentEvent:
-        """Return a `progress` event with the index up to which this watcher is up to date."""
-        if self._wakeup is not None:
-            self._next_index = max(self._next_index, self._watch.idle_position(self._key, self._wakeup) + 1)
-        index = self._next_index - 1
+    def progress(self, stalled: str) -> bytes:
+        index = self._watch.position(self)
         data = {"index": index, "stalled": stalled} if stalled else {"index": index}
-        return ServerSentEvent(data, id=index, name="progress")
+        return encode_event("progress", data, index)
 
-    async def batches(self) -> AsyncGenerator[Sequence[ServerSentEvent], None]:
-        watch = self._watch
-        # Send the starting position before the first change.
-        yield (self.progress(watch.stall_guard.reason),)
-        while True:
-            changes, complete_through, has_more = watch.read_page(self._next_index)
-            self._next_index = complete_through + 1
-            events = []
-            for _, entry in groupby(changes, attrgetter("log_index")):
-                matching = [change for change in entry if self._key is None or self._key in change.keys]
-                if matching:
-                    events.append(_build_event(matching, self._key))
-            if events:
-                yield events
-            elif has_more:
-                await asyncio.sleep(0)
-            else:
-                with watch.register_wakeup(self._key) as self._wakeup:
-                    await self._wakeup.wait()
-                self._wakeup = None
+    def take_events(self) -> tuple[bytes, bool]:
+        changes, complete_through, has_more = self._watch.read_page(self.next_index)
+        self.next_index = complete_through + 1
+        if not has_more:
+            self._watch.mark_idle(self)
+        events = []
+        for _, entry in groupby(changes, attrgetter("log_index")):
+            matching = [change for change in entry if self.key is None or self.key in change.keys]
+            if matching:
+                events.append(_build_event(matching, self.key))
+        return b"".join(events), has_more
 
 
-def _build_event(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSentEvent:
+def _build_event(changes: Sequence[PacketEvent], key: bytes | None) -> bytes:
     """Combine the changes that one log entry made to `key`, or to all keys, into a single event."""
     index = changes[-1].log_index
     kind = changes[-1].kind
@@ -189,7 +177,7 @@ def _build_event(changes: Sequence[PacketEvent], key: bytes | None) -> ServerSen
         data["timestamp_us"] = max(timestamps.values())
         if len(timestamps) > 1:
             data["timestamps_us"] = [*timestamps.values()]
-    return ServerSentEvent(data, id=index, name=kind.name.lower())
+    return encode_event(kind.name.lower(), data, index)
 
 
 def _compacted_error(index: int) -> HttpError:

@@ -535,11 +535,10 @@ class LogFiles:
         invariant(not entries or entries[0].index <= segment.last_index + 1, "the log would have a gap")
         encoded = [encode_entry(entry) for entry in entries]
         lengths = struct.pack(f">{len(encoded)}I", *map(len, encoded))
-        body = b"".join((lengths, *encoded))
-        unpadded_size = _RECORD_HEAD.size + len(body) + _END_MARK.size
+        unpadded_size = _RECORD_HEAD.size + len(lengths) + sum(map(len, encoded)) + _END_MARK.size
         sectors = (unpadded_size + _SECTOR_BYTES - 1) // _SECTOR_BYTES
         size = sectors * _SECTOR_BYTES
-        body = body.ljust(size - _RECORD_HEAD.size - _END_MARK.size, b"\0")
+        body = b"".join((lengths, *encoded, bytes(size - unpadded_size)))
         first_index = entries[0].index if entries else 0
         fields = sectors, len(encoded), number, *msgspec.structs.astuple(hard_state), first_index
         # The head starts with a checksum of its other fields. Pack a placeholder for it and cut that off.
@@ -550,7 +549,8 @@ class LogFiles:
         try:
             if self._descriptor < 0:
                 self._open_newest(segment)
-            if offset + size > segment.size:  # The file has to grow, so preallocate more zeros.
+            # If the file has to grow, preallocate zeros. For large records, they cost more than they save.
+            if offset + size > segment.size and size < limits.RAFT_LOG_ALLOCATE_BYTES // 4:
                 record = record.ljust(size + limits.RAFT_LOG_ALLOCATE_BYTES, b"\0")
             _write(self._descriptor, record, offset)
             if sys.platform == "linux":  # On Linux, this advice starts writeback without waiting for it.

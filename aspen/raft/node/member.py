@@ -146,14 +146,21 @@ class ClusterMember:
         # The result is True, or else a marker command that encodes the reason for the rejection.
         return None if result is True else read_marker(result)
 
-    async def read_barrier(self, *, leased: bool = False) -> None:
+    def is_current(self, *, leased: bool = False) -> bool:
+        """Return True if a linearizable read needs no barrier. Raises `NoLeader` if the node has stopped.
+
+        With `leased`, a leader relies on its lease (thesis §6.4.1). The only voter always does: even if its
+        clock is wrong, nobody else can have been elected.
+        """
+        voters = self.driver.roster.conf_state
+        is_only_voter = voters.voters == (self.node_id,) and not voters.voters_outgoing
+        return (leased or is_only_voter) and self.driver.may_read_now()
+
+    async def read_barrier(self) -> None:
         """Wait until this node has applied all writes that were acknowledged before this call.
 
-        With `leased`, a leader that holds its lease returns immediately (thesis §6.4.1). Raises `NoLeader` or
-        `Overloaded`.
+        Raises `NoLeader` or `Overloaded`.
         """
-        if leased and self.driver.may_read_now():
-            return
         confirmed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.driver.read(confirmed)
         await self.wait_for(confirmed)

@@ -270,8 +270,7 @@ class NodeShell:
                 if job.compaction is not None and not job.compaction.done():
                     job.compaction.set_result(compacted_to is not None)
         self.driver.stored(jobs)
-        if not self.writer.report_processed.is_set():
-            self.writer.report_processed.set()
+        self.writer.on_report_processed()
         if compacted_to is not None:
             self._log_storage.on_compacted(*compacted_to)
 

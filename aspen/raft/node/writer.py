@@ -208,8 +208,8 @@ class StoreWriter:
         self._busy_since: float | None = None
         self._ticked_at_s = self._disk_used_at_s = time.monotonic()
         self.disk_wait = DiskWait()
-        self.report_processed = threading.Event()
-        """Set by the event loop when it has processed an `on_durable` report."""
+        self._awaited_report = threading.Lock()
+        """Locked until the event loop has processed a report. An `Event` would take much longer."""
         self.apply_seconds = Histogram()
         """The time spent applying the commands of each transaction."""
         self.commit_seconds = Histogram()
@@ -233,6 +233,11 @@ class StoreWriter:
         if isinstance(job, ApplyJob):
             job.handed_s = time.monotonic()
         self._jobs.put(job)
+
+    def on_report_processed(self) -> None:
+        """Call this on the event loop after each `on_durable` report."""
+        if self._awaited_report.locked():
+            self._awaited_report.release()
 
     def stop_soon(self) -> None:
         """Make the thread exit after it has finished the queued jobs, or dropped them if the disk is full."""
@@ -287,9 +292,10 @@ class StoreWriter:
         Return False if all jobs are finished and the thread should exit.
         """
         while self._pending_install is None and not self._stop_dequeued:
+            if self._has_work() and self._jobs.empty():
+                break
             try:
-                is_idle = not self._has_work()
-                job = self._jobs.get(block=is_idle, timeout=limits.WRITER_TICK_MS / 1000)
+                job = self._jobs.get(timeout=limits.WRITER_TICK_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
@@ -377,10 +383,10 @@ class StoreWriter:
                 # and the leader would get them only after the commands are applied.
                 should_yield = will_apply and any(map(_has_remote_response, unreported))
                 if should_yield:
-                    self.report_processed.clear()
+                    self._awaited_report.acquire(blocking=False)
                 self._on_durable(unreported, False, None)
                 if should_yield:
-                    self.report_processed.wait(WRITER_YIELD_MS / 1000)
+                    self._awaited_report.acquire(timeout=WRITER_YIELD_MS / 1000)
                 unreported = []
         if will_apply:
             # Appends that no response depends on are reported together with the applied entries.
@@ -471,7 +477,7 @@ class StoreWriter:
         """
         parts: list[_JobPart] = []
         for job in self._applies:
-            part = _JobPart(entries=[], results=[])
+            part = _JobPart()
             parts.append(part)
             for entry in job.committed:
                 part.entries.append(entry)
@@ -536,11 +542,12 @@ def _has_remote_response(job: AppendJob) -> bool:
     )
 
 
-class _JobPart(NamedTuple):
+class _JobPart:
     """The entries of one job that a transaction has applied."""
 
-    entries: list[Entry]
-    results: list[tuple[bytes, Any]]
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        self.results: list[tuple[bytes, Any]] = []
 
 
 class _Transaction(NamedTuple):

@@ -21,7 +21,7 @@ from aspen.state.idempotency.commands import (
     StoredResponse,
 )
 from aspen.state.idempotency.conditions import Condition
-from aspen.state.kv.requests import TOO_MANY_IDEMPOTENCY_KEYS
+from aspen.state.kv.requests import table_full_reason
 from aspen.state.settings import SettingPut, settings_digest
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
@@ -70,7 +70,7 @@ class Attempt:
         elif result.status is RequestStatus.OVERTAKEN:
             raise Overtaken
         elif result.status is RequestStatus.TABLE_FULL:
-            raise KeyValueStoreError.TooMany(TOO_MANY_IDEMPOTENCY_KEYS)
+            raise KeyValueStoreError.TooMany(table_full_reason())
 
 
 @dataclass(slots=True)

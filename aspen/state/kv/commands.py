@@ -3,20 +3,18 @@
 A command takes effect atomically, at a single revision. A command that changes nothing doesn't increment the
 revision.
 
-`validate_kv_command` performs the checks that don't depend on the state, both when a command is proposed and
-when it is applied. Checks that do depend on the state, such as whether a lease exists or a value is a number,
-happen only when the command is applied, and fail with a `KvRefused` result.
+`aspen.state.kv.validation` has the checks that don't depend on the state. Those that do, such as whether a
+lease exists or a value is a number, happen when the command is applied, and fail with a `KvRefused` result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from enum import IntEnum
 
 import msgspec
 
 from aspen.errors import KeyValueStoreError
-from aspen.limits import format
 from aspen.operations.kv_types import KvEntry
 
 # --- keys ---------------------------------------------------------------------------------------
@@ -174,10 +172,29 @@ class KvOnce(msgspec.Struct, frozen=True, tag=30, array_like=True, forbid_unknow
     command: KvPlainCommand
 
 
-KvCommand = KvPlainCommand | KvOnce | LeaseCheckpoint
+KvSharedCommand = KvSet | KvDelete | KvTxn | KvIncrement | KvOnce
+
+
+class KvBatch(msgspec.Struct, frozen=True, tag=31, array_like=True, forbid_unknown_fields=True):
+    """Independent writes that share a log entry. `aspen.state.kv.validation.may_share` says which can.
+
+    Each has its own revision and result, as if they were consecutive entries with the same timestamp.
+    """
+
+    commands: tuple[KvSharedCommand, ...]
+
+
+KvCommand = KvPlainCommand | KvOnce | KvBatch | LeaseCheckpoint
 
 
 # --- results ------------------------------------------------------------------------------------
+
+
+class KvChange(IntEnum):
+    """The type of a change to a key."""
+
+    PUT = 1
+    DELETE = 2
 
 
 class KvResult(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -251,6 +268,12 @@ class KvReplayed(msgspec.Struct, frozen=True):
 
 KvCommandResult = KvPlainResult | KvReplayed
 
+
+class KvBatchResult(msgspec.Struct, frozen=True):
+    results: tuple[KvCommandResult, ...]
+    """The result of each command, in order."""
+
+
 # --- common transactions ------------------------------------------------------------------------
 
 
@@ -282,151 +305,3 @@ def batch(pairs: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes], lease:
     ops: list[TxnOp] = [TxnPut(key, value, lease) for key, value in pairs]
     ops += [TxnDelete(key) for key in deletes]
     return KvTxn(compares=(), success=tuple(ops))
-
-
-_INT64 = range(-(2**63), 2**63)
-_UINT64 = range(2**64)
-
-
-def validate_key(key: bytes) -> None:
-    """Check a key. Raises `KeyValueStoreError.EmptyKey`, `.KeyTooLarge` or `.ReservedKey`."""
-    if not key:
-        raise KeyValueStoreError.EmptyKey("the key is empty")
-    if len(key) > format.KV_KEY_BYTES:
-        raise KeyValueStoreError.KeyTooLarge(
-            f"the key is {len(key)} bytes; at most {format.KV_KEY_BYTES} are allowed"
-        )
-    if key.startswith(format.KV_RESERVED_PREFIX):
-        raise KeyValueStoreError.ReservedKey(f"keys under {format.KV_RESERVED_PREFIX.decode()} are reserved")
-
-
-def validate_kv_command(command: KvCommand) -> None:
-    """Check a command against the limits. Raises a subclass of `KeyValueStoreError`."""
-    match command:
-        case KvSet(pairs=pairs, lease=lease, ttl_ms=ttl_ms):
-            _validate_batch(len(pairs))
-            for key, value in pairs:
-                validate_key(key)
-                _validate_value(value)
-            _validate_size(len(key) + len(value) for key, value in pairs)
-            _validate_lease(lease)
-            if ttl_ms:
-                _validate_ttl(ttl_ms)
-                _require(not lease, "specify a lease or a TTL, not both")
-        case KvDelete(keys=keys):
-            _validate_batch(len(keys))
-            for key in keys:
-                validate_key(key)
-        case KvDeleteRange(start=start, end=end):
-            if max(len(start), len(end or b"")) > format.KV_KEY_BYTES:
-                raise KeyValueStoreError.KeyTooLarge(
-                    f"the start and end of a range must be at most {format.KV_KEY_BYTES} bytes"
-                )
-        case KvTxn():
-            _validate_txn(command)
-        case KvIncrement(key=key, delta=delta):
-            validate_key(key)
-            _require(delta in _INT64, "an increment must be a signed 64-bit integer")
-        case LeaseGrant(ttl_ms=ttl_ms):
-            _validate_ttl(ttl_ms)
-        case LeaseKeepAlive(leases=leases):
-            _validate_leases(leases)
-        case LeaseRevoke(lease=lease):
-            _validate_leases((lease,))
-        case LeaseExpire(leases=renewals):
-            _validate_leases([lease for lease, _ in renewals])
-            _require(
-                all(index in _UINT64 for _, index in renewals),
-                "a log index must be an unsigned 64-bit integer",
-            )
-        case LeaseCheckpoint(leases=checkpoints):
-            _validate_leases([lease for lease, _, _ in checkpoints])
-            _require(
-                all(index in _UINT64 and spent_ms in _UINT64 for _, index, spent_ms in checkpoints),
-                "a log index and a duration must be unsigned 64-bit integers",
-            )
-        case KvOnce(request_id=request_id, command=inner):
-            if not 1 <= len(request_id) <= format.KV_REQUEST_ID_BYTES:
-                raise KeyValueStoreError.InvalidRequest(
-                    f"an idempotency key must be 1 to {format.KV_REQUEST_ID_BYTES} bytes"
-                )
-            validate_kv_command(inner)
-
-
-def _validate_txn(txn: KvTxn) -> None:
-    for part in (txn.compares, txn.success, txn.failure):
-        if len(part) > format.KV_BATCH_KEYS:
-            raise KeyValueStoreError.BatchTooLarge(
-                f"the transaction has {len(part)} comparisons, or that many operations in one branch; "
-                f"at most {format.KV_BATCH_KEYS} are allowed"
-            )
-    _require(bool(txn.success or txn.failure), "a transaction needs at least one operation")
-    for compare in txn.compares:
-        validate_key(compare.key)
-        _validate_value(compare.value)
-        _require(compare.number in _UINT64, "the number in a comparison must be an unsigned 64-bit integer")
-    for branch in (txn.success, txn.failure):
-        _validate_branch(branch)
-    values = [op.value for op in (*txn.success, *txn.failure) if isinstance(op, TxnPut)]
-    values += [compare.value for compare in txn.compares]
-    keys = [part.key for part in (*txn.compares, *txn.success, *txn.failure)]
-    _validate_size(map(len, keys + values))
-
-
-def _validate_branch(branch: Sequence[TxnOp]) -> None:
-    changed: set[bytes] = set()
-    for op in branch:
-        validate_key(op.key)
-        if isinstance(op, TxnGet):
-            continue
-        _require(op.key not in changed, "a key is changed twice in one branch of the transaction")
-        changed.add(op.key)
-        if isinstance(op, TxnPut):
-            _validate_value(op.value)
-            _validate_lease(op.lease)
-
-
-def _validate_value(value: bytes) -> None:
-    if len(value) > format.KV_VALUE_BYTES:
-        raise KeyValueStoreError.ValueTooLarge(
-            f"the value is {len(value)} bytes; at most {format.KV_VALUE_BYTES} are allowed"
-        )
-
-
-def _validate_batch(count: int) -> None:
-    if not 1 <= count <= format.KV_BATCH_KEYS:
-        raise KeyValueStoreError.BatchTooLarge(
-            f"{count} keys in one batch; 1 to {format.KV_BATCH_KEYS} are allowed"
-        )
-
-
-def _validate_size(sizes: Iterable[int]) -> None:
-    size = sum(sizes)
-    if size > format.KV_COMMAND_BYTES:
-        raise KeyValueStoreError.BatchTooLarge(
-            f"{size} bytes of keys and values in one command; at most {format.KV_COMMAND_BYTES} are allowed"
-        )
-
-
-def _validate_lease(lease: int) -> None:
-    _require(lease in _UINT64, "a lease ID must be an unsigned 64-bit integer")
-
-
-def _validate_leases(leases: Sequence[int]) -> None:
-    if not 1 <= len(leases) <= format.LEASE_BATCH:
-        raise KeyValueStoreError.BatchTooLarge(f"{len(leases)} leases; 1 to {format.LEASE_BATCH} are allowed")
-    for lease in leases:
-        _require(0 < lease < 2**64, "a lease ID must be a positive 64-bit integer")
-
-
-def _validate_ttl(ttl_ms: int) -> None:
-    _require(
-        format.LEASE_TTL_MIN_MS <= ttl_ms <= format.LEASE_TTL_MAX_MS,
-        f"a TTL must be {format.LEASE_TTL_MIN_MS // 1_000} to {format.LEASE_TTL_MAX_MS // 1_000} seconds "
-        "(ttl_ms is in milliseconds)",
-    )
-
-
-def _require(condition: bool, reason: str) -> None:
-    if not condition:
-        raise KeyValueStoreError.InvalidRequest(reason)

@@ -28,8 +28,8 @@ from typing import Any, Final, NamedTuple
 from aspen.limits import format
 from aspen.state.apply import ApplyContext
 from aspen.state.kv import commands as kv
-from aspen.state.kv.revisions import U64, KvWriter, read_state, refused
-from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
+from aspen.state.kv.revisions import U64, KvWriter
+from aspen.state.store.environment import TableStore, Txn, pairs_under
 
 _LEASE: Final = struct.Struct(">QQQQB")
 IMPLICIT: Final = 1
@@ -138,17 +138,18 @@ def move_to_lease(context: ApplyContext, key: bytes, old: int, new: int) -> None
         _put(context, lease._replace(keys=lease.keys + 1))
 
 
-def apply_lease_grant(context: ApplyContext, command: kv.LeaseGrant) -> kv.LeaseResult | kv.KvRefused:
+def apply_lease_grant(
+    context: ApplyContext, writer: KvWriter, command: kv.LeaseGrant
+) -> kv.LeaseResult | kv.KvRefused:
     if (lease := grant(context, command.ttl_ms)) is None:
-        return refused(context, "too_many", f"there are {format.LEASES} leases already")
-    return kv.LeaseResult(lease, command.ttl_ms, read_state(context.store, context.txn).revision)
+        return writer.refusal("too_many", f"there are {format.LEASES} leases already")
+    return kv.LeaseResult(lease, command.ttl_ms, writer.revision)
 
 
 def apply_lease_keep_alive(
-    context: ApplyContext, command: kv.LeaseKeepAlive
+    context: ApplyContext, writer: KvWriter, command: kv.LeaseKeepAlive
 ) -> kv.LeaseResult | kv.KvRefused:
     """Renew the leases that exist. The command fails only if none of them exists."""
-    revision = read_state(context.store, context.txn).revision
     renewed: list[KvLease] = []
     for lease_id in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
@@ -156,8 +157,8 @@ def apply_lease_keep_alive(
             _renew(context, lease, lease.flags)
             renewed.append(lease)
     if not renewed:
-        return _no_lease(context, command.leases[0])
-    return keep_alive_result(command, renewed, revision)
+        return _no_lease(writer, command.leases[0])
+    return keep_alive_result(command, renewed, writer.revision)
 
 
 def keep_alive_result(
@@ -170,13 +171,15 @@ def keep_alive_result(
     return kv.LeaseResult(lease=0, ttl_ms=0, revision=revision, renewed=lease_ids)
 
 
-def apply_lease_checkpoint(context: ApplyContext, command: kv.LeaseCheckpoint) -> kv.LeaseResult:
+def apply_lease_checkpoint(
+    context: ApplyContext, writer: KvWriter, command: kv.LeaseCheckpoint
+) -> kv.LeaseResult:
     """Record the time that the leases have spent, except for those that have been renewed in the meantime."""
     for lease_id, renewed_index, spent_ms in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and lease.renewed_index == renewed_index and spent_ms > lease.spent_ms:
             _put(context, lease._replace(spent_ms=min(spent_ms, lease.ttl_ms)))
-    return kv.LeaseResult(lease=0, ttl_ms=0, revision=read_state(context.store, context.txn).revision)
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.revision)
 
 
 def clear_checkpoints(txn: Txn, tables: Mapping[str, Any]) -> None:
@@ -187,23 +190,25 @@ def clear_checkpoints(txn: Txn, tables: Mapping[str, Any]) -> None:
         txn.put(key, value[: _LEASE.size], db=table)
 
 
-def apply_lease_revoke(context: ApplyContext, command: kv.LeaseRevoke) -> kv.LeaseResult | kv.KvRefused:
+def apply_lease_revoke(
+    context: ApplyContext, writer: KvWriter, command: kv.LeaseRevoke
+) -> kv.LeaseResult | kv.KvRefused:
     lease = read_lease(context.store, context.txn, command.lease)
     if lease is None:
-        return _no_lease(context, command.lease)
-    writer = KvWriter(context.store, context.txn)
+        return _no_lease(writer, command.lease)
     _delete_lease_and_keys(context, writer, lease)
-    return kv.LeaseResult(command.lease, ttl_ms=0, revision=writer.finish_revision(), changed=writer.changed)
+    changed = writer.changed
+    return kv.LeaseResult(command.lease, ttl_ms=0, revision=writer.finish_revision(), changed=changed)
 
 
-def apply_lease_expire(context: ApplyContext, command: kv.LeaseExpire) -> kv.LeaseResult:
+def apply_lease_expire(context: ApplyContext, writer: KvWriter, command: kv.LeaseExpire) -> kv.LeaseResult:
     """Expire the leases, except those that have been renewed since the leader decided to expire them."""
-    writer = KvWriter(context.store, context.txn)
     for lease_id, renewed_index in command.leases:
         lease = read_lease(context.store, context.txn, lease_id)
         if lease is not None and lease.renewed_index == renewed_index and not writer.is_delete_limit_reached:
             _delete_lease_and_keys(context, writer, lease)
-    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.finish_revision(), changed=writer.changed)
+    changed = writer.changed
+    return kv.LeaseResult(lease=0, ttl_ms=0, revision=writer.finish_revision(), changed=changed)
 
 
 def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLease) -> None:
@@ -229,16 +234,19 @@ def _delete_lease_and_keys(context: ApplyContext, writer: KvWriter, lease: KvLea
     _remove(context, lease)
 
 
-def _no_lease(context: ApplyContext, lease: int) -> kv.KvRefused:
-    return refused(context, "lease_not_found", no_lease_reason(lease))
+def _no_lease(writer: KvWriter, lease: int) -> kv.KvRefused:
+    return writer.refusal("lease_not_found", no_lease_reason(lease))
 
 
 def no_lease_reason(lease: int) -> str:
     return f"there is no lease {lease}: never granted, expired or revoked"
 
 
-class LmdbLeases(StoreReader):
+class LmdbLeases:
     """Reads leases from the local replica."""
+
+    def __init__(self, store: TableStore) -> None:
+        self._store = store
 
     def get(self, lease: int) -> KvLease | None:
         with self._store.read() as txn:

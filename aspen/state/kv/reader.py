@@ -8,25 +8,26 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from aspen import limits
 from aspen.errors import KeyValueStoreError
 from aspen.operations.kv_types import KvEntry, prefix_end
+from aspen.state.kv.commands import KvChange
 from aspen.state.kv.revisions import (
     EVENT,
     HEADER,
     MOD_REVISION_OFFSET,
     U64,
-    KvChange,
     KvState,
     decode_entry,
     read_state,
     revision_after_loss,
+    stored_revision,
 )
-from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
+from aspen.state.store.environment import TableStore, Txn, pairs_under
 
 
 class KvEvent(NamedTuple):
@@ -139,8 +140,11 @@ class KvEvents(NamedTuple):
     """The batches are complete up to this revision."""
 
 
-class LmdbKv(StoreReader):
+class LmdbKv:
     """Reads the key-value store from the local replica."""
+
+    def __init__(self, store: TableStore) -> None:
+        self._store = store
 
     def state(self) -> KvState:
         with self._store.read() as txn:
@@ -152,7 +156,8 @@ class LmdbKv(StoreReader):
         return self._store.environment
 
     def revision(self) -> int:
-        return self.state().revision
+        with self._store.read() as txn:
+            return stored_revision(txn, self._store.tables)
 
     def get(self, key: bytes, revision: int | None = None) -> KvEntry | None:
         """Return a key's entry, or None. Raises `KeyValueStoreError.Compacted` or `.FutureRevision`."""
@@ -162,10 +167,11 @@ class LmdbKv(StoreReader):
         """Like `get`, but also return the revision at which the key was read."""
         store = self._store
         with store.read() as txn:
-            state = read_state(store, txn)
-            read_revision = self._resolve_revision(txn, state, revision)
-            stored = txn.get(key, db=store.tables["kv"])
-            if read_revision != state.revision:
+            stored: bytes | None = txn.get(key, None, store.tables["kv"])
+            if revision is None:
+                read_revision = stored_revision(txn, store.tables)
+            else:
+                read_revision = self._resolve_revision(txn, read_state(store, txn), revision)
                 stored = stored_at(store, txn, key, read_revision, stored)
             return (None if stored is None else decode_entry(key, stored)), read_revision
 
@@ -198,8 +204,6 @@ class LmdbKv(StoreReader):
         store = self._store
         entries: list[KvEntry] = []
         remaining_bytes = min(max_bytes, limits.KV_SLICE_BYTES)
-        value_end = HEADER.size if keys_only else None
-        unpack = HEADER.unpack_from
         with store.read() as txn:
             state = read_state(store, txn)
             read_revision = self._resolve_revision(txn, state, revision)
@@ -212,7 +216,7 @@ class LmdbKv(StoreReader):
                     remaining_bytes -= len(stored or b"")
                 remaining_bytes -= len(key) + len(newest or b"")
                 if stored is not None:
-                    entries.append(KvEntry(key, stored[HEADER.size : value_end], *unpack(stored)))
+                    entries.append(decode_entry(key, stored[: HEADER.size] if keys_only else stored))
                 if remaining_bytes <= 0 or len(entries) == limit:
                     break
             next_pair = next(pairs, None)
@@ -255,7 +259,8 @@ class LmdbKv(StoreReader):
         if not with_deleted:
             return live
         tombstones = _walk(txn.cursor(db=self._store.tables["kv_tombstones"]), range_)
-        deleted: Iterator[tuple[bytes, bytes | None]] = ((key, None) for key, _ in tombstones)
+        # mypyc would turn a generator expression into a list of all tombstones.
+        deleted: Iterator[tuple[bytes, bytes | None]] = zip(map(itemgetter(0), tombstones), repeat(None))
         return heapq.merge(live, deleted, key=itemgetter(0), reverse=range_.descending)
 
     def events(self, after: int, key_filter: Callable[[bytes], bool], limit: int, max_bytes: int) -> KvEvents:
@@ -337,8 +342,11 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         has_entry = cursor.next()
 
 
-class LmdbKvSource(StoreReader):
+class LmdbKvSource:
     """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.KvSource`)."""
+
+    def __init__(self, store: TableStore) -> None:
+        self._store = store
 
     def value(self, key: bytes) -> bytes | None:
         with self._store.read() as txn:

@@ -20,9 +20,10 @@ from aspen.state.store.environment import TableStore, Txn, pairs_under
 REQUEST_DIGEST_BYTES: Final = 16
 _TIME_AND_DIGEST: Final = struct.Struct(f">Q{REQUEST_DIGEST_BYTES}s")
 KEY_USED_FOR_OTHER_REQUEST: Final = "the idempotency key was already used for a different request"
-TOO_MANY_IDEMPOTENCY_KEYS: Final = (
-    f"the limit of {format.KV_REQUESTS} idempotency keys has been reached; try again later"
-)
+
+
+def table_full_reason() -> str:
+    return f"the limit of {format.KV_REQUESTS} idempotency keys has been reached; try again later"
 
 
 class StoredRequest(NamedTuple):

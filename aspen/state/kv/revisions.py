@@ -27,16 +27,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
-from enum import IntEnum
 from typing import Any, Final, NamedTuple
-
-import msgspec
 
 from aspen import limits
 from aspen.limits import format
 from aspen.operations.kv_types import KvEntry
-from aspen.state.apply import ApplyContext
-from aspen.state.kv.commands import KvRefused
+from aspen.state.kv.commands import KvChange, KvRefused
 from aspen.state.store.environment import TableStore, Txn
 
 HEADER: Final = struct.Struct(">QQQQ")
@@ -49,16 +45,10 @@ MOD_REVISION_OFFSET: Final = U64.size
 _STATE: Final = struct.Struct(">QQQQ")
 _STATE_KEY: Final = b"kv"
 """The key of the `KvState` in the table `machine`."""
+_INITIAL_STATE: Final = bytes(_STATE.size)
 
 
-class KvChange(IntEnum):
-    """The type of a change to a key."""
-
-    PUT = 1
-    DELETE = 2
-
-
-class KvState(msgspec.Struct, frozen=True):
+class KvState(NamedTuple):
     revision: int
     """The current revision."""
     compacted: int
@@ -69,39 +59,51 @@ class KvState(msgspec.Struct, frozen=True):
 
 
 def read_state(store: TableStore, txn: Txn) -> KvState:
-    value = txn.get(_STATE_KEY, db=store.tables["machine"])
-    if value is None:
-        return KvState(revision=0, compacted=0, events=0, event_bytes=0)
-    return KvState(*_STATE.unpack(value))
+    revision, compacted, events, event_bytes = _STATE.unpack(_stored_state(txn, store.tables))
+    return KvState(revision, compacted, events, event_bytes)
+
+
+def stored_revision(txn: Txn, tables: Mapping[str, Any]) -> int:
+    revision: int = _STATE.unpack(_stored_state(txn, tables))[0]
+    return revision
+
+
+def _stored_state(txn: Txn, tables: Mapping[str, Any]) -> bytes:
+    stored: bytes = txn.get(_STATE_KEY, _INITIAL_STATE, tables["machine"])
+    return stored
 
 
 def decode_entry(key: bytes, stored: bytes) -> KvEntry:
-    return KvEntry(key, stored[HEADER.size :], *HEADER.unpack_from(stored))
-
-
-def refused(context: ApplyContext, code: str, reason: str) -> KvRefused:
-    """Build the result of a command that failed without changing anything."""
-    return KvRefused(code, reason, read_state(context.store, context.txn).revision)
+    create_revision, mod_revision, version, lease = HEADER.unpack_from(stored)
+    return KvEntry(key, stored[HEADER.size :], create_revision, mod_revision, version, lease)
 
 
 class KvWriter:
-    """Writes the changes of one command at a single revision.
+    """Writes the changes of one log entry. Each of its commands ends with `finish_revision`.
 
-    Each key may be changed only once. The caller is responsible for updating leases.
+    A command may change each key only once. The caller is responsible for updating leases.
+
+    The `KvState` stays in memory from one command to the next, until `save` stores it.
     """
 
     def __init__(self, store: TableStore, txn: Txn) -> None:
-        self._store = store
+        tables = store.tables
         self._txn = txn
-        self._before = read_state(store, txn)
-        self.revision = self._before.revision + 1
-        """The revision of this command's changes."""
-        self._packed_revision = U64.pack(self.revision)
+        self._keys = tables["kv"]
+        self._events = tables["kv_events"]
+        self._history = tables["kv_history"]
+        self._tombstones = tables["kv_tombstones"]
+        self._machine = tables["machine"]
+        revision, compacted, events, event_bytes = _STATE.unpack(_stored_state(txn, tables))
+        self.revision: int = revision
+        """The store's revision before the current command."""
+        self._saved_revision: int = revision
+        self._compacted: int = compacted
+        self._event_count: int = events
+        self._event_bytes: int = event_bytes
         self.changed = 0
-        """The number of keys that this command has changed so far."""
+        """The number of keys that the current command has changed so far."""
         self._deleted_bytes = 0
-        self._event_count = self._before.events
-        self._event_bytes = self._before.event_bytes
 
     @property
     def is_delete_limit_reached(self) -> bool:
@@ -110,90 +112,95 @@ class KvWriter:
             self.changed >= format.KV_DELETE_RANGE_KEYS or self._deleted_bytes >= format.KV_DELETE_RANGE_BYTES
         )
 
+    def refusal(self, code: str, reason: str) -> KvRefused:
+        """Build the result of a command that failed without changing anything."""
+        return KvRefused(code, reason, self.revision)
+
     def stored(self, key: bytes) -> bytes | None:
         """Return a key's current row in `kv`, which is `HEADER` followed by the value, or None."""
-        stored: bytes | None = self._txn.get(key, db=self._store.tables["kv"])
+        stored: bytes | None = self._txn.get(key, None, self._keys)
         return stored
 
     def put(self, key: bytes, value: bytes, lease: int, old: bytes | None) -> None:
         """Set a key. `old` is the key's current stored value, as returned by `stored`."""
         txn = self._txn
-        tables = self._store.tables
+        revision = self.revision + 1
         replaced_revision = 0
         if old is None:
-            create_revision = self.revision
+            create_revision = revision
             version = 1
-            deleted = txn.get(key, db=tables["kv_tombstones"])
+            deleted = txn.get(key, None, self._tombstones)
             if deleted is not None:
                 replaced_revision = U64.unpack(deleted)[0]
-                txn.delete(key, db=tables["kv_tombstones"])
+                txn.delete(key, db=self._tombstones)
         else:
             create_revision, replaced_revision, version, _ = HEADER.unpack_from(old)
             version += 1
-        stored = HEADER.pack(create_revision, self.revision, version, lease) + value
-        txn.put(key, stored, db=tables["kv"])
+        txn.put(key, HEADER.pack(create_revision, revision, version, lease) + value, db=self._keys)
         self._record_change(KvChange.PUT, key, replaced_revision, old)
 
     def delete(self, key: bytes, old: bytes) -> None:
         txn = self._txn
-        tables = self._store.tables
         self._deleted_bytes += len(old)
-        txn.delete(key, db=tables["kv"])
-        txn.put(key, self._packed_revision, db=tables["kv_tombstones"])
+        txn.delete(key, db=self._keys)
+        txn.put(key, U64.pack(self.revision + 1), db=self._tombstones)
         (mod_revision,) = U64.unpack_from(old, MOD_REVISION_OFFSET)
         self._record_change(KvChange.DELETE, key, mod_revision, old)
 
     def _record_change(self, change: KvChange, key: bytes, replaced_revision: int, old: bytes | None) -> None:
-        tables = self._store.tables
         kept_bytes = 0
         if old is not None:
             kept_bytes = len(old)
-            self._txn.put(U64.pack(replaced_revision) + key, old, db=tables["kv_history"])
-        self._txn.put(
-            self._packed_revision + key,
-            EVENT.pack(change, replaced_revision, kept_bytes),
-            db=tables["kv_events"],
-        )
+            self._txn.put(U64.pack(replaced_revision) + key, old, db=self._history)
+        event = EVENT.pack(change, replaced_revision, kept_bytes)
+        self._txn.put(U64.pack(self.revision + 1) + key, event, db=self._events)
         self._event_count += 1
         self._event_bytes += format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
         self.changed += 1
 
     def finish_revision(self) -> int:
-        """Finish the command, and return the store's revision after it."""
-        if not self.changed:
-            return self._before.revision
-        compacted = self._before.compacted
-        if self._event_count > format.KV_HISTORY_EVENTS or self._event_bytes > format.KV_HISTORY_BYTES:
-            compacted = self._compact(compacted)
-        state = _STATE.pack(self.revision, compacted, self._event_count, self._event_bytes)
-        self._txn.put(_STATE_KEY, state, db=self._store.tables["machine"])
+        """Finish the current command, and return the store's revision after it."""
+        if self.changed:
+            self.revision += 1
+            if self._has_excess_history():
+                self._compact()
+            self.changed = self._deleted_bytes = 0
         return self.revision
 
-    def _compact(self, compacted: int) -> int:
-        """Remove a bounded number of the oldest excess changes, and return the new compacted revision."""
+    def save(self) -> None:
+        """Store the state after the last command, unless none has changed anything."""
+        if self.revision != self._saved_revision:
+            state = _STATE.pack(self.revision, self._compacted, self._event_count, self._event_bytes)
+            self._txn.put(_STATE_KEY, state, db=self._machine)
+
+    def _has_excess_history(self) -> bool:
+        return self._event_count > format.KV_HISTORY_EVENTS or self._event_bytes > format.KV_HISTORY_BYTES
+
+    def _compact(self) -> None:
+        """Remove a bounded number of the oldest excess changes."""
         txn = self._txn
-        tables = self._store.tables
-        cursor = txn.cursor(db=tables["kv_events"])
+        cursor = txn.cursor(self._events)
         # Remove more changes than the command added, so that any excess shrinks.
         for _ in range(2 * self.changed + format.KV_HISTORY_COLLECT):
-            if self._event_count <= format.KV_HISTORY_EVENTS and self._event_bytes <= format.KV_HISTORY_BYTES:
-                break
             cursor.first()
+            event_key: bytes
             event_key, event = cursor.item()
             packed_revision = event_key[: U64.size]
             key = event_key[U64.size :]
-            if packed_revision == self._packed_revision:
+            revision: int = U64.unpack(packed_revision)[0]
+            if revision == self.revision:
                 break  # Never remove the current command's own changes.
             change, replaced_revision, kept_bytes = EVENT.unpack(event)
-            txn.delete(event_key, db=tables["kv_events"])
+            txn.delete(event_key, db=self._events)
             if kept_bytes:
-                txn.delete(U64.pack(replaced_revision) + key, db=tables["kv_history"])
-            if change == KvChange.DELETE and txn.get(key, db=tables["kv_tombstones"]) == packed_revision:
-                txn.delete(key, db=tables["kv_tombstones"])
-            compacted = U64.unpack(packed_revision)[0]
+                txn.delete(U64.pack(replaced_revision) + key, db=self._history)
+            if change == KvChange.DELETE and txn.get(key, None, self._tombstones) == packed_revision:
+                txn.delete(key, db=self._tombstones)
+            self._compacted = revision
             self._event_count -= 1
             self._event_bytes -= format.KV_HISTORY_EVENT_BYTES + len(key) + kept_bytes
-        return compacted
+            if not self._has_excess_history():
+                break
 
 
 _GAPS_KEY: Final = b"set_back"
@@ -210,15 +217,9 @@ class Gap(NamedTuple):
     next_log_index: int
 
 
-def stored_revision(txn: Txn, tables: Mapping[str, Any]) -> int:
-    revision, *_ = _STATE.unpack(txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"]))
-    return int(revision)
-
-
 def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int, start: int) -> None:
     """Record a rollback to the log index `index`, after which revisions and indexes continue at `start`."""
-    stored_state = txn.get(_STATE_KEY, bytes(_STATE.size), db=tables["machine"])
-    revision, *other_fields = _STATE.unpack(stored_state)
+    revision, *other_fields = _STATE.unpack(_stored_state(txn, tables))
     gap = Gap(revision, index, start, start)
     txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *other_fields), db=tables["machine"])
     stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""

@@ -27,7 +27,7 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, Self
@@ -358,8 +358,7 @@ class Store:
             self.sync()
         self.scan()
 
-    @contextmanager
-    def write(self) -> Iterator[Txn]:
+    def write(self) -> AbstractContextManager[Txn]:
         """Run a write transaction, which is committed if the block exits without an exception.
 
         The transaction becomes durable shortly afterwards, or on `sync`. Raises `StorageFull` if the disk,
@@ -369,10 +368,7 @@ class Store:
         root = self._durable_root
         if root is not None and root.failure is not None:
             raise root.failure
-        with write_to(self.environment) as txn:
-            yield txn
-        if root is not None:
-            root.schedule_save()
+        return write_to(self.environment, root)
 
     def sync(self) -> None:
         """Make all committed transactions durable. Raises `StorageError`."""
@@ -465,7 +461,7 @@ def _lmdb_0_9_options() -> dict[str, Any]:
 
 
 @contextmanager
-def write_to(environment: Any) -> Iterator[Txn]:
+def write_to(environment: Any, root: DurableRoot | None = None) -> Iterator[Txn]:
     """Run a write transaction on any environment with open tables. Raises as `Store.write` does."""
     meta, folder = _SEAL_PLACES[environment]
     try:
@@ -486,6 +482,8 @@ def write_to(environment: Any) -> Iterator[Txn]:
         if not isinstance(error, lmdb.PanicError) and not _has_free_space(Path(environment.path())):
             raise StorageFull(f"the store's disk is full: {error}") from error
         raise StorageError(f"the store could not commit: {error}") from error
+    if root is not None:
+        root.schedule_save()
 
 
 def _has_free_space(path: Path) -> bool:

@@ -6,6 +6,8 @@ of an idle node would thus write some 40 MiB a day.
 
 While the store doesn't change, an open transaction is as good as a new one, and holds back no pages. So it is
 lent to one reader after another. The first read after a commit ends that, and aborts the spare transactions.
+
+Lending takes longer than a plain read, so a store that many clients are reading doesn't count as idle.
 """
 
 from __future__ import annotations
@@ -23,19 +25,22 @@ class IdleReads:
         self._environment = environment
         self._lock = threading.RLock()  # The garbage collector may end a generator's read at any point.
         self._is_idle = False
+        self._reads_since_tick = 0
         self._version = -1
         self._spares: list[Any] = []
 
     def tick(self) -> None:
-        """Start reusing transactions if nothing was committed since the last call."""
+        """Start reusing transactions if nothing was committed since the last call, and little was read."""
         with self._lock:
-            self._is_idle = self._check_unchanged()
+            self._is_idle = self._check_idle()
+            self._reads_since_tick = 0
 
     def begin(self) -> Any:
+        self._reads_since_tick += 1
         if not self._is_idle:
             return self._environment.begin()
         with self._lock:
-            self._is_idle = self._check_unchanged()
+            self._is_idle = self._check_idle()
             return _LentTransaction(self, self._spares.pop() if self._spares else self._environment.begin())
 
     def take_back(self, txn: Any, version: int) -> None:
@@ -45,10 +50,10 @@ class IdleReads:
             else:
                 txn.abort()
 
-    def _check_unchanged(self) -> bool:
-        """Return False, and abort the spare transactions, if there is a new version."""
+    def _check_idle(self) -> bool:
+        """Return False, and abort the spare transactions, if there is a new version or much reading."""
         version = self._environment.info()["last_txnid"]
-        if version == self._version:
+        if version == self._version and self._reads_since_tick <= limits.LMDB_IDLE_READS:
             return True
         self._version = version
         while self._spares:

@@ -79,7 +79,7 @@ export function mount(root, { signal }) {
     const name = input({ required: true });
     const permissions = await permissionsField(await allZones(signal), signal, {
       granted: grant,
-      hasRecordRules: false,
+      isForToken: false,
     });
     const resources = h("div", { hidden: grant?.admin ?? false }, permissions.content);
     const onchange = () => (resources.hidden = admin.checked);

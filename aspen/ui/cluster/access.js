@@ -184,6 +184,11 @@ export function mount(root, { signal, query }) {
     const created = await create("New token", "/v1/tokens", name, content, body, secret);
     if (!created) return;
     const token = created.token ?? `${created.name}.${secret.value.trim().split(".").pop()}`;
+    if ([...created.read, ...created.write].includes("relay")) {
+      const advice = "Give clients this relay URL, with the relay’s host in place of NAME:";
+      await showSecret(`Token ${created.name}`, advice, `https://NAME/pkarr/${token}`, "the URL");
+      return;
+    }
     const purpose = `Pass this token to an application, or sign in with it at ${NODE_URL}/ui/:`;
     await showSecret(`Token ${created.name}`, purpose, token, "the token");
   }

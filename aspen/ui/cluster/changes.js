@@ -3,18 +3,17 @@
 import { json, send } from "../api.js";
 import { attempt, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { badge, codeBlock, h, loadingState, note, show } from "../dom.js";
-import { formatDateTime, pluralize } from "../format.js";
+import { badge, codeBlock, h, note } from "../dom.js";
+import { formatDateTime } from "../format.js";
 import { live } from "../live.js";
-import { search } from "../search.js";
-import { withoutPort } from "../zones/hosts.js";
 
 export const memberName = (member) => member.name || `node ${member.node_id}`;
 
 async function changeMember(action, request, message, undo) {
-  await send("POST", `/v1/cluster/${action}`, request);
+  const status = await send("POST", `/v1/cluster/${action}`, request);
   notify(message, { undo });
   live.pollNow();
+  return status;
 }
 
 export function transferLeadership(member) {
@@ -74,7 +73,7 @@ function voterSummary(members) {
   return [total, tolerance < 0 ? "no quorum" : tolerance];
 }
 
-export function removeMember(member, signal) {
+export async function removeMember(member, signal) {
   const { members, node_id: localId, leader_id: leader } = live.status;
   const name = memberName(member);
   const current = voterSummary(members);
@@ -90,7 +89,6 @@ export function removeMember(member, signal) {
     current[index],
     afterRemoval[index],
   ]);
-  const zones = h("li", null, loadingState());
   const shutdown = member.reachable
     ? `${name} shuts down after a minute`
     : `If ${name} reconnects, it shuts down`;
@@ -120,49 +118,29 @@ export function removeMember(member, signal) {
       "ul",
       { class: "points" },
       points.map((point) => point && h("li", null, point)),
-      zones,
     ),
   ];
-  describeNsReferences(member, signal).then(
-    (text) => show(zones, text),
-    (error) => show(zones, `Could not check whether NS records point to this member: ${error.message}.`),
-  );
   // The dialog shows the failure tolerance that remains, so it is the confirmation that `force` stands for.
   const run = () => changeMember("remove", { node_id: member.node_id, force: true }, `Removed ${name}.`);
-  return dialog(`Remove ${name} from the cluster?`, content, {
+  const status = await dialog(`Remove ${name} from the cluster?`, content, {
     action: `Remove ${name}`,
     danger: true,
     run,
     signal,
   });
+  if (status?.references?.length) await showReferences(name, status.references, signal);
 }
 
-/** Report the zones with an NS record that points to the member, by name or through one of its addresses. */
-async function describeNsReferences(member, signal) {
-  let isComplete = true;
-  const findRecords = async (texts, ...types) => {
-    const answers = await Promise.all([...new Set(texts)].map((text) => search(text, signal)));
-    isComplete &&= !answers.some(({ stopped }) => stopped.includes("zones"));
-    return answers
-      .flatMap(({ hits }) => hits)
-      .filter(({ kind, type }) => kind === "record" && types.includes(type));
-  };
-  const hosts = member.addresses.map(withoutPort);
-  const owners = (await findRecords(hosts, "A", "AAAA")).map((hit) => hit.name);
-  const names = [
-    ...owners,
-    ...[member.name, ...hosts].filter((name) => /[a-z]/i.test(name)).map((name) => `${name}.`),
-  ];
-  const nsRecords = (await findRecords(names, "NS")).filter((hit) =>
-    names.some((name) => hit.value.startsWith(name)),
-  );
-  const zones = [...new Set(nsRecords.map((hit) => hit.within))];
-  if (!zones.length)
-    return isComplete
-      ? "No NS record points to this member."
-      : "Could not check the NS records of all zones.";
-  const zoneCount = pluralize(zones.length, "zone still lists", "zones still list");
-  const subject = isComplete ? zoneCount : `At least ${zoneCount}`;
-  const link = h("a", { href: `#/search?q=${encodeURIComponent(nsRecords[0].value)}` }, "Show records");
-  return [h("span", { class: "warn" }, `${subject} ${memberName(member)} as a name server. `), link];
+/** List what the removal of a member has left pointing to its addresses. */
+function showReferences(name, references, signal) {
+  const item = ({ kind, address, text }) =>
+    h(
+      "li",
+      null,
+      text,
+      kind === "record" && [" ", h("a", { href: `#/search?q=${encodeURIComponent(address)}` }, "Show")],
+    );
+  return dialog(`What still points to ${name}`, h("ul", { class: "points" }, references.map(item)), {
+    signal,
+  });
 }

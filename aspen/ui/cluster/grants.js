@@ -17,6 +17,7 @@ const RESOURCE_LABELS = {
   packets: "packets",
   cluster: "cluster status",
   queries: "queries of readable zones",
+  relay: "pkarr relay URL",
 };
 
 /** Return the label of a resource, as defined in aspen/http/permissions.py. */
@@ -45,7 +46,7 @@ export function recordRulesField(rules = []) {
  * Create the fields for permissions, starting from `granted`, which is `{read, write, only}`. `getValue()`
  * returns the same fields.
  */
-export async function permissionsField(zones, signal, { granted, hasRecordRules = true }) {
+export async function permissionsField(zones, signal, { granted, isForToken = true }) {
   const writable = granted?.write ?? [];
   const readable = [...writable, ...(granted?.read ?? [])];
   const checkboxes = new Map();
@@ -108,9 +109,9 @@ export async function permissionsField(zones, signal, { granted, hasRecordRules 
     ),
   ]);
   const content = [
-    group("Zones", zoneResources, hasRecordRules && only.content),
+    group("Zones", zoneResources, isForToken && only.content),
     keys,
-    group("Other resources", OTHER_RESOURCES),
+    group("Other resources", isForToken ? [...OTHER_RESOURCES, "relay"] : OTHER_RESOURCES),
   ];
   const chosen = () => {
     if (other.value) throw new Error("Add the prefix that you entered, or clear the field");

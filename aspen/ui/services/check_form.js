@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { field, fieldError, input, labelledCheck } from "../form.js";
 import { addressType, splitList } from "../zones/hosts.js";
 
-const SERVICE_NAME = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
+const SERVICE_NAME = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9_])?$/;
 const CHECK = /^(tcp:\d+$|https?:\/\/\S)/i;
 /** The node's defaults, which the form for a new check starts with. */
 const DEFAULTS = {
@@ -108,8 +108,8 @@ export class CheckForm {
 
   /** Return the name of the new service. Throws a `fieldError` if it is invalid. */
   readService() {
-    const name = this.service.value.trim();
-    if (!SERVICE_NAME.test(name)) throw fieldError(this.service, "use up to 63 of a-z, 0-9 and -");
+    const name = this.service.value.trim().toLowerCase();
+    if (!SERVICE_NAME.test(name)) throw fieldError(this.service, "use up to 63 letters, digits, - and _");
     return name;
   }
 

@@ -29,7 +29,7 @@ import * as checkStatus from "./check_status.js";
 export const title = "Services";
 
 const PREFIX = "aspen/services/";
-const INSTANCE_KEY = /^aspen\/services\/([a-z0-9-]+)\/([a-z0-9-]+)(\/drained)?$/;
+const INSTANCE_KEY = /^aspen\/services\/([a-z0-9][a-z0-9_-]*)\/([a-z0-9_][a-z0-9_.:@-]*)(\/drained)?$/;
 const SCAN_LIMIT = 10_000;
 const MAX_ROWS = 500;
 // An instance is stale once this fraction of its lease has passed without a renewal. From then on, the node
@@ -132,7 +132,7 @@ function showRegisterHelp() {
 }
 
 export function mount(root, { signal, query, go, rest }) {
-  if (rest && identity.admin) return checkStatus.mount(root, { signal, go, rest });
+  if (rest && identity.admin) return checkStatus.mount(root, { signal, go, rest: rest.toLowerCase() });
   const place = h("div", null, loadingState());
   const total = h("span", { class: "quiet", role: "status" });
   const label = "Filter by service, address or tag";
@@ -177,7 +177,7 @@ export function mount(root, { signal, query, go, rest }) {
     if (!all) return;
     const words = searchInput.value.toLowerCase().split(/\s+/);
     const matches = (item) =>
-      words.every((word) => `${item.path} ${item.address} ${item.tags}`.includes(word));
+      words.every((word) => `${item.path} ${item.address} ${item.tags}`.toLowerCase().includes(word));
     const isHealthy = ({ health }) => health === "passing" || health === "standby";
     const found = all.filter((item) => matches(item) && !(problemsOnly.checked && isHealthy(item)));
     const services = Map.groupBy(all, (item) => item.service);

@@ -28,6 +28,7 @@ from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.exchange import Server, TcpSession, sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
     AAAA,
+    CNAME,
     DS,
     FLAG_AA,
     FLAG_TC,
@@ -262,6 +263,29 @@ class ServerChecker:
         """Return all addresses that the resolver has for a name, or None if a query has failed."""
         ipv4, ipv6 = await asyncio.gather(self._resolve(name, A), self._resolve(name, AAAA))
         return None if ipv4 is None or ipv6 is None else frozenset(ipv4 + ipv6)
+
+    async def trace(self, apex: bytes, name: bytes) -> tuple[frozenset[str] | None, frozenset[str] | None]:
+        """Return a name's addresses as found by way of the parent of `apex`, and as the resolver has them.
+
+        Either is None if it is unknown. While the parent denies the name, the resolver isn't asked for it,
+        because it would cache the denial beyond the moment at which the zone is delegated.
+        """
+        try:
+            _, parent = await self._find_parent(apex)
+            referral = await self._query_referral(parent, apex)
+        except NetworkError:  # A firewall may admit only the resolver.
+            resolved = await self.look_up(name)
+            return resolved, resolved
+        servers = _sample(referral or parent)
+        ipv4, ipv6 = await asyncio.gather(*(self._query_each(servers, name, rrtype) for rrtype in (A, AAAA)))
+        traced = frozenset(
+            str(ip_address(reply[record.rdata_start : record.rdata_end]))
+            for reply in ipv4 + ipv6
+            for record in (*records(reply, A), *records(reply, AAAA))
+        )
+        if not (referral or traced or any(records_at(reply, name, CNAME) for reply in ipv4)):
+            return traced, traced
+        return traced, await self.look_up(name)
 
     async def _addresses(self, name: bytes, glue: Sequence[str]) -> list[Server]:
         if glue:

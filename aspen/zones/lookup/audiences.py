@@ -201,7 +201,7 @@ class Clients:
 
     def lookup(self, viewpoint: Viewpoint, context: AnswerContext) -> AudienceLookup:
         """A public record gets the members' private addresses only in a cluster that has no others."""
-        if context.members.public.blocks and self.audience(viewpoint).is_public:
+        if context.members.has_public_address and self.audience(viewpoint).is_public:
             context = context._replace(members=context.members.public)
         return AudienceLookup(self, viewpoint, context)
 

@@ -22,8 +22,10 @@ from aspen.dns.answer.lookup import (
     Verdict,
     differs_outside,
     find_rule,
+    find_zone_of_key,
     has_query_acl,
     is_hidden_by_rule,
+    is_relay_name,
     search,
 )
 from aspen.dns.answer.withholding import matching_owner
@@ -60,6 +62,7 @@ Kind = Literal[
     "service",
     "packet",
     "kv",
+    "members",
     "rule",
     "resolver",
     "unanswered",
@@ -178,6 +181,9 @@ class _Narrator(NamedTuple):
         if isinstance(source, PacketLocation):
             packet = name_to_text(hop.name[source.key_offset :])
             yield "packet", packet, f"{name} is looked up in the packet of its public key"
+            if find_zone_of_key(self.context, source.origin.name, hop.name[source.key_offset :]) is not None:
+                apex = name_to_text(source.origin.name)
+                yield "zone", apex, f"while the key has no packet, the zone {apex} answers in its place"
         else:
             apex = name_to_text(source.apex)
             yield "zone", apex, f"{name} is in the zone {apex}"
@@ -230,6 +236,8 @@ class _Narrator(NamedTuple):
             yield "service", place, "the answer comes from the registered services"
         elif zone.reads_kv_store and not zone.base.node(owner):
             yield "kv", place, "the answer comes from the key-value store"
+        elif (result.rrtype or self.qtype) in ADDRESS_TYPES and is_relay_name(self.context, zone, owner):
+            yield "members", place, "the addresses are those of the members that are ready"
 
         if result.verdict is Verdict.REFERRAL:
             yield "delegation", place, f"{place} is delegated to other servers"

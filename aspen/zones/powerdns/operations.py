@@ -138,6 +138,7 @@ CREATE: Final = _operation(
     body=_ZONE_BODY,
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
+    streams=True,
 )
 SHOW: Final = _zone_operation(
     f"GET {_ZONE}",
@@ -151,6 +152,7 @@ SHOW: Final = _zone_operation(
         Parameter("rrset_type", "Return only RRsets of this type."),
     ),
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
+    streams=True,
 )
 CHANGE: Final = _zone_operation(
     f"PATCH {_ZONE}",
@@ -204,6 +206,7 @@ EXPORT: Final = _zone_operation(
     "The zone as text, wrapped in JSON if `Accept` requests JSON.",
     {"text/plain": TEXT, **_OBJECT},
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
+    streams=True,
 )
 KEYS: Final = _zone_operation(
     f"GET {_ZONE}/cryptokeys", "List a zone's signing keys", "The public keys.", _LIST

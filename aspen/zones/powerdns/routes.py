@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
-from aiohttp import web
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -24,6 +23,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, InputError, ViewError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, may_read_some_variant, zone_resource
+from aspen.http.server.reply import Reply, Response
 from aspen.http.server.routing import Call, Handler, Router
 from aspen.operations import JSON, Operation
 from aspen.state.idempotency.attempt import has_taken_effect
@@ -258,7 +258,7 @@ class PowerDnsRoutes:
             )
             return await send_zone(call, base, JSON, chunks)
 
-    async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
+    async def export(self, call: Call, name: ZoneName) -> Response:
         apex = name.apex
         as_json = JSON in call.request.headers.get("Accept", "")
         with self._zones.existing(apex) as zone:
@@ -305,7 +305,7 @@ async def _respond(handler: Handler, call: Call, *args: object) -> object:
         return result
     headers = call.headers | {"Content-Type": JSON}
     body = representations.to_json(result).encode()
-    return web.Response(body=body, status=call.route.operation.status, headers=headers)
+    return Reply(body=body, status=call.route.operation.status, headers=headers)
 
 
 async def _constant_response(response: object, *_: object) -> object:

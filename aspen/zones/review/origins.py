@@ -1,18 +1,24 @@
-"""Checks the effects of a pkarr origin's private zone on the names that are generated below it."""
+"""Checks how the zone of a pkarr origin and the names that are generated below it affect each other."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from shlex import join
+from typing import Final
 
+from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.wire.name import ROOT, name_to_text
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
+from aspen.dns.zones.placeholder import has_addresses
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.dns.zones.zone import ZoneReader
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, read_aliases
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.review.subject import Subject
+
+_MISSING_TARGET: Final = ("no-address", "missing-dot")
 
 
 def check_generated_names(subject: Subject) -> Iterator[ZoneFinding | None]:
@@ -20,6 +26,21 @@ def check_generated_names(subject: Subject) -> Iterator[ZoneFinding | None]:
     if not zone.view and zone.apex in subject.origins and not subject.audience.is_public:
         yield from _check_other_origins(subject)
         yield from _check_service_aliases(subject)
+
+
+def without_generated_targets(
+    served: AnswerContext | None, zone: ZoneReader, findings: Iterable[ZoneFinding | None]
+) -> Iterator[ZoneFinding | None]:
+    """Drop the findings about targets that aren't in an origin's zone, but get the members' addresses."""
+    members = served.members if served is not None and zone.apex in served.origins else None
+    for finding in findings:
+        if members is not None and finding is not None and finding.rule in _MISSING_TARGET and finding.target:
+            target = name_from_text(finding.target).lower()
+            stored = zone.node(target)
+            generated = members.apply_layer(zone, target, stored)
+            if has_addresses(generated or {}) and not has_addresses(stored or {}):
+                continue
+        yield finding
 
 
 def _check_service_aliases(subject: Subject) -> Iterator[ZoneFinding | None]:

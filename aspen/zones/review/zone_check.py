@@ -25,6 +25,7 @@ from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.resolution import redirects
 from aspen.zones.aliases.targets import Lookup
 from aspen.zones.review.checks import all_findings
+from aspen.zones.review.origins import without_generated_targets
 from aspen.zones.review.subject import Reader, Subject
 
 Checkpoint = Callable[[], Awaitable[None]]
@@ -86,7 +87,8 @@ class ZoneChecker:
                     redirects=partial(redirects, lookups.get),
                 )
                 acl_findings = _acl_findings(zone) if name is None else []
-                findings = chain(acl_findings, check_zone(zone, name), alias_findings, all_findings(subject))
+                record_findings = without_generated_targets(subject.served, zone, check_zone(zone, name))
+                findings = chain(acl_findings, record_findings, alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     now_s = int(self._now_s())
                     return await _run_checks(

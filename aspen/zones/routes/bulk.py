@@ -116,7 +116,7 @@ class BulkRoutes:
         return (await self._dry_run(call, name, _request(changes, ptr=False))).warnings
 
     async def _dry_run(self, call: Call, name: ZoneName, request: RecordChanges) -> DryRun:
-        inner_call = Call(call.route, call.request, {"check": False}, call.caller)
+        inner_call = Call(call.route, call.request, {"check": False}, call.caller, call.trace)
         return cast(DryRun, await self._dry_run_change(inner_call, name, request))
 
 

@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 import structlog
-from aiohttp import web
 
 from aspen import limits
 from aspen.base.networks import packed_address
@@ -34,7 +33,7 @@ from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, closest_known_zone, granted_variants
 from aspen.http.server.errors import DYNDNS_PATH, REASON_HEADER
 from aspen.http.server.forwarded import ClientAddressResolver
-from aspen.http.server.request import split_request_target
+from aspen.http.server.reply import Reply, text_reply
 from aspen.http.server.routing import Call, Caller
 from aspen.operations import TEXT, Body, Exempt, Operation, Permission
 from aspen.state.audit.actor import acting_as
@@ -120,10 +119,10 @@ class DynDns:
         self._limiter = RateLimiter(Rate(limits.DYNDNS_PER_S, limits.DYNDNS_BURST))
         self._ignored_log = IgnoredInputLog("dyndns")
 
-    async def update(self, call: Call, body_untrusted: bytes = b"") -> web.Response:
-        def respond(*lines: str, status: int = 200) -> web.Response:
+    async def update(self, call: Call, body_untrusted: bytes = b"") -> Reply:
+        def respond(*lines: str, status: int = 200) -> Reply:
             text = "".join(f"{line}\n" for line in lines)
-            return web.Response(status=status, text=text, headers=call.headers)
+            return text_reply(text, status, call.headers)
 
         client = self._client_addresses.from_request(call.request)
         self._admit(call, client)
@@ -135,7 +134,7 @@ class DynDns:
         if caller is None:
             call.headers["WWW-Authenticate"] = 'Basic realm="aspen"'
             return respond("badauth", status=401)
-        _, query, _ = split_request_target(call.request)
+        query = call.request.query_string
         form_untrusted = f"{query}&{body_untrusted.decode('utf-8', 'replace')}".strip("&")
         try:
             request = parse_request(form_untrusted, user, client)

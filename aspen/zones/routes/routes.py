@@ -28,7 +28,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, ZoneError
 from aspen.http.audit_notes import record_note
 from aspen.http.permissions import ALL_ZONES, closest_known_zone, zone_resource
-from aspen.http.server.connection import get_exchange
+from aspen.http.server.reply import Response
 from aspen.http.server.request import bad_query, freshness_headers
 from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
@@ -333,7 +333,7 @@ class ZoneRoutes:
         findings = await self._admin_for(call).create_catalog(apex, body.settings)
         return self._zone_response(call, apex, findings)
 
-    async def export(self, call: Call, name: ZoneName) -> web.StreamResponse:
+    async def export(self, call: Call, name: ZoneName) -> Response:
         differences = _wants_differences(call, name)
         await call.wait_for_consistency(self._proposer)
         with self._read(name) as shown:
@@ -488,11 +488,11 @@ def _secondary_details(zone: SecondaryZone | None) -> SecondaryDetails | None:
     )
 
 
-async def send_zone(call: Call, zone: LmdbZone, media_type: str, chunks: Iterable[str]) -> web.StreamResponse:
+async def send_zone(call: Call, zone: LmdbZone, media_type: str, chunks: Iterable[str]) -> Response:
     """Stream a text response of any length, and close `zone` as soon as `chunks` has been read from it."""
     headers = call.headers | {"Content-Type": media_type}
     response = web.StreamResponse(status=call.route.operation.status, headers=headers)
-    await response.prepare(call.request)
+    await response.prepare(call.request.for_streaming)
     name = name_to_text(zone.apex)
     spool = Spool(
         _encode_parts(iter(() if call.request.method == "HEAD" else chunks)),
@@ -507,7 +507,7 @@ async def send_zone(call: Call, zone: LmdbZone, media_type: str, chunks: Iterabl
     except Exception as error:  # The client stopped reading, or the store failed.
         # Abort the connection, so that a partial zone can't be mistaken for a complete one.
         log.warning("zone_export_aborted", zone=name, error=repr(error))
-        get_exchange(call.request).abort()
+        call.request.exchange.abort()
         return response
     await response.write_eof()
     return response

@@ -69,6 +69,7 @@ class ZoneSearch:
         zones: bool,
         records: bool,
         comments: bool = False,
+        timeout_ms: int | None = None,
     ) -> SearchResults:
         """Return the first `limit` matches in the zones that the caller may read. Raises `InputError`.
 
@@ -106,7 +107,7 @@ class ZoneSearch:
         pace = Pace()
         try:
             # The response budget limits how many searches wait for the lock.
-            async with self.lock, asyncio.timeout(limits.ZONE_SEARCH_MS / 1_000):
+            async with self.lock, asyncio.timeout((timeout_ms or limits.ZONE_SEARCH_MS) / 1_000):
                 names: list[ZoneName] = []
                 async for batch in pace.batches(await all_zones(self._zones), limits.ZONE_SLICE):
                     names += [name for summary in batch for name in readable_names(summary, caller)]

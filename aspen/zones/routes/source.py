@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 
 import msgspec
-from aiohttp import web
 
 from aspen import limits
 from aspen.base.tasks import Pace
@@ -22,6 +21,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError, ZoneRuleError
 from aspen.http.permissions import ALL_ZONES
+from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Router
 from aspen.operations.source import APPLY_CONTEXT, EDIT_SOURCE, SOURCE
 from aspen.state.zones.aliases import read_aliases
@@ -126,7 +126,7 @@ class SourceRoutes:
             self._aliases.resolver is not None, origins, deleted, self._aliases.trusts_subnets()
         )
 
-    async def get(self, call: Call, name: ZoneName) -> web.StreamResponse:
+    async def get(self, call: Call, name: ZoneName) -> Response:
         await call.wait_for_consistency(self._changes.proposer)
         require_view(self._zones, *name)
         with self._zones.existing(name.apex) as zone:

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from aspen import limits
+from aspen.base.eventual import resolve
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.views import ViewTable
@@ -185,7 +186,7 @@ class QueryAsRoute:
                 lambda: self._primary.answer_query(query, DnsTransport.TCP, client, key=key), peer
             )
             return reply.message
-        message = await self._answers.answer_with_wait(query, client, peer)
+        message = await resolve(self._answers.answer_with_wait(query, client, peer))
         assert message is not None  # Only messages that aren't queries are ignored.
         return message
 

@@ -395,3 +395,19 @@ async def write_on(members: dict[int, Member], writer: int, acknowledged: list[b
         with suppress(ProposalError):  # not acknowledged: it may be lost
             await put(through, key, b"v")
             acknowledged.append(key)
+
+
+async def test_only_voter_reads_without_a_barrier_until_there_is_a_second(tmp_path):
+    async with cluster(tmp_path, 1) as members:
+        one, two = members[1], joiner(members, 2, tmp_path)
+        await put(one, b"k", b"v")
+        await one.until(one.consensus.is_current)
+        await add(one, two)
+        await one.until(one.consensus.is_current)  # A learner can't be elected.
+        await two.until(lambda: two.kv.get(b"k") is not None)
+        assert not two.consensus.is_current()
+
+        await one.control.promote(2)
+        assert voters(one) == (1, 2)
+        await one.until(lambda: one.consensus.is_current(leased=True))
+        assert (one.consensus.is_current(), two.consensus.is_current()) == (False, False)

@@ -171,7 +171,7 @@ def test_acknowledgements_leave_before_commands_are_applied(bench, monkeypatch):
 
     def take() -> None:
         sent_after.append(len(bench.machine.applied))
-        bench.writer.report_processed.set()
+        bench.writer.on_report_processed()
 
     # Wait long enough that a writer that doesn't block would have continued.
     bench.on_report = lambda jobs: isinstance(jobs[0], AppendJob) and threading.Timer(0.02, take).start()

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from typer.testing import CliRunner
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from tests.support.e2e.forked import ForkedAspen
 from tests.support.e2e.ports import free_port
 from tests.support.waiting import wait_until

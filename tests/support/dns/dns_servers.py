@@ -30,7 +30,6 @@ from aspen.nameserver.udp import UdpWorkers
 from aspen.nameserver.udp_answers import UdpAnswers, WorkerMetric
 from aspen.nameserver.worker import WorkerOptions
 from aspen.state.apply import ApplyContext
-from aspen.state.kv.reader import LmdbKvSource
 from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
@@ -94,7 +93,7 @@ def publication(records: str, key: bytes = KEY, timestamp_us: int = 1) -> Packet
     return PacketPut(key, bytes(64) + timestamp_us.to_bytes(8, "big") + make_packet(records, encode_key(key)))
 
 
-class Pairs(LmdbKvSource):
+class Pairs:
     """An in-memory key-value store without change notifications, and its service registry at time `now_s`."""
 
     def __init__(self, pairs=()) -> None:

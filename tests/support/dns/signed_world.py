@@ -44,8 +44,8 @@ from aspen.identity import ClusterSecrets
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.nameserver.origin_keys import OriginKeys
+from aspen.node.acme_dns import AcmeRecords
 from aspen.node.leader_tasks import find_overdue_work
-from aspen.node.tls import AcmeRecords
 from aspen.node.zones import check_chains
 from aspen.state.commands import Command, Result
 from aspen.state.level import CLUSTER_SETTING, LEVEL

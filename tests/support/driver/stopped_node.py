@@ -4,7 +4,7 @@ import json
 
 from typer.testing import CliRunner
 
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.cluster.offline import replay_committed
 from aspen.state.kv.reader import LmdbKv
 from tests.support.state.stores import opened

@@ -26,7 +26,7 @@ ASPEN = (sys.executable, "-m", "aspen.cli.main")
 
 _server = multiprocessing.get_context("forkserver")
 # `aspen.telemetry.logs` comes first: it keeps structlog from loading rich.
-_MODULES = "telemetry.logs", "cli.main", "cli.node.run", "cli.node.service", "node", "node.node", "client"
+_MODULES = "telemetry.logs", "cli.root", "cli.node.run", "cli.node.service", "node", "node.node", "client"
 _server.set_forkserver_preload([*(f"aspen.{name}" for name in _MODULES), "uvloop"])
 
 

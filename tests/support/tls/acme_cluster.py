@@ -23,10 +23,11 @@ CHALLENGE = "tls/acme-challenge/"
 """The names of stored settings."""
 
 
-def conditions(served: str = "", resolved: str | None = "") -> Conditions:
-    """Describe a name that has these addresses in the cluster and at the resolver."""
+def conditions(served: str = "", resolved: str | None = "", traced: str = "") -> Conditions:
+    """Describe a name that has these addresses in the cluster, at the resolver and by way of its parent."""
     answer = None if resolved is None else frozenset(resolved.split())
-    return Conditions(addresses=(NameAddresses("a.example", frozenset(served.split()), answer),))
+    name = NameAddresses("a.example", frozenset(served.split()), answer, frozenset(traced.split()) or None)
+    return Conditions(addresses=(name,))
 
 
 class Cluster(OneMember):
@@ -77,7 +78,14 @@ def acme_task(cluster: Cluster, authority, *domains: str, others=(), **settings)
     https = HttpsConfig(cert_mode="lets_encrypt", domains=list(domains) or ["localhost"], **settings)
     requests = [requested_certificate(config) for config in (https, *others)]
     return AcmeRenewalTask(
-        https, cluster, cluster, cluster.box, cluster, lambda: requests, cluster.read_conditions
+        lambda: https,
+        cluster,
+        cluster,
+        cluster.box,
+        cluster,
+        lambda: requests,
+        lambda name: https.acme_challenge,
+        cluster.read_conditions,
     )
 
 

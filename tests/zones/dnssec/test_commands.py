@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
 from aspen.api.zones import ZoneClient
-from aspen.cli.main import app
+from aspen.cli.root import app
 from aspen.client.node import NodeClient
 from aspen.client.zones import NodeZones
 from tests.support.dns.name_servers import NameServer

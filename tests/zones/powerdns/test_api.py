@@ -9,7 +9,7 @@ import requests
 from typer.testing import CliRunner
 
 from aspen import limits
-from aspen.cli.main import app
+from aspen.cli.root import app
 from tests.support.http import powerdns_requests as pdns
 from tests.support.http.powerdns_requests import (
     NAME,

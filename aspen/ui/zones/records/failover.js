@@ -14,7 +14,7 @@ const SERVICES_PER_POLL = 20; // If a zone follows more services, they take turn
 const MAX_WARNINGS = 5;
 /** `[ID.id. | TAG.]SERVICE.service.ORIGIN`, as in aspen/dns/answer/service_names.py. */
 const SERVICE_NAME =
-  /^(?:(?<id>[^.]+)\.id\.|(?<tag>[^.]+)\.)??(?<service>[a-z0-9-]+)\.service\.(?<origin>.*)$/;
+  /^(?:(?<id>[^.]+)\.id\.|(?<tag>.+?)\.)??(?<service>[a-z0-9][a-z0-9_-]*)\.service\.(?<origin>.*)$/;
 
 /**
  * @typedef {{name: string, target: string, addresses: string[]}} Alias
@@ -31,6 +31,16 @@ const SERVICE_NAME =
 
 /** @param {Alias} alias */
 const parseTarget = ({ target }) => SERVICE_NAME.exec(target.toLowerCase())?.groups ?? {};
+
+/**
+ * An ID that isn't a host name label has a derived one, which ends with a digest. This ignores the digest.
+ * @param {Instance} instance
+ * @param {string} label
+ */
+function hasLabel({ id }, label) {
+  const stem = /^(.*-)[0-9a-f]{10}$/.exec(label)?.[1];
+  return id === label || (stem !== undefined && `${id}-`.replace(/[^a-z0-9]+/g, "-").endsWith(stem));
+}
 
 /**
  * Tell this cluster's service from one of the same name elsewhere, such as `web.service.consul`.
@@ -106,7 +116,7 @@ export class FailoverNames extends EventTarget {
     const instances = this.#instances.get(service);
     if (instances === undefined || !isOwnService(alias, instances)) return null;
     const selected = instances?.filter(
-      (item) => (!id || item.id === id) && (!tag || item.tags.includes(tag)),
+      (item) => (!id || hasLabel(item, id)) && (!tag || item.tags.some((each) => each.toLowerCase() === tag)),
     );
     const hasCheckPage = identity.admin && instances?.some(({ lease }) => !lease);
     const href = hasCheckPage ? checkPage(service) : `#/services?q=${service}`;

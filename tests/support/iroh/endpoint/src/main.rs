@@ -1,4 +1,5 @@
 //! An iroh endpoint that is configured as in docs/tutorials/iroh.md, and trusts the CA in `SSL_CERT_FILE`.
+//! `RELAY_URL` replaces the tutorial's URL.
 //!
 //!     iroh-endpoint                 publish, print the endpoint ID, and greet everyone who connects
 //!     iroh-endpoint https|dns ID    look the endpoint up in only this way, and print its greeting
@@ -18,7 +19,7 @@ type Outcome = Result<(), Box<dyn Error>>;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Outcome {
-    let pkarr: url::Url = "https://dns.example.com/pkarr".parse()?;
+    let pkarr: url::Url = env::var("RELAY_URL").unwrap_or("https://dns.example.com/pkarr".into()).parse()?;
     let root = CertificateDer::from_pem_file(env::var("SSL_CERT_FILE")?)?;
     let builder = Endpoint::builder(presets::Minimal).ca_tls_config(CaTlsConfig::custom_roots([root]));
     let arguments: Vec<String> = env::args().skip(1).collect();

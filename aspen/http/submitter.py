@@ -1,0 +1,24 @@
+"""The interface through which a handler without a task reaches the cluster."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from aspen.base.eventual import Eventual, Promise
+from aspen.state.commands import Command, Result
+from aspen.state.ports import Consistency, Proposer
+from aspen.telemetry.tracing import Trace
+
+
+class Submitter(Proposer, Protocol):
+    def submit(self, command: Command, trace: Trace) -> Promise[Result]:
+        """Like `propose`, for a valid command on keys or packets that a client has requested."""
+        ...
+
+    def when_readable(self, consistency: Consistency) -> Eventual[None]:
+        """Like `barrier`."""
+        ...
+
+    def has_level(self, level: int) -> bool:
+        """Return True if the cluster is known to have a feature level."""
+        ...

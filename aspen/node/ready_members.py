@@ -1,0 +1,95 @@
+"""Tells the DNS server which members are ready for HTTPS clients, and where they listen.
+
+Every node decides this for itself, from what the members announce (see `aspen.node.currency`). A dead member
+therefore leaves the generated names without an election and without a write, within `NET_MEMBER_TIMEOUT_MS`.
+One that is stopped closes its connections, and leaves at once. Nodes can disagree while a link is down, but
+each of them lists only members that are ready.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+
+import lmdb
+from msgspec.structs import replace
+
+from aspen import limits
+from aspen.cluster.currency import Currency
+from aspen.cluster.level import Process, member_process
+from aspen.dns.answer.cluster_records import PublishedNode
+from aspen.dns.wire.name import name_from_text
+from aspen.errors import StorageError
+from aspen.node.base import NodeBase
+from aspen.node.currency import NodeCurrency
+from aspen.node.network import Network
+
+
+class Damping:
+    """Keeps a member that has failed out of the names until it has been ready for a while."""
+
+    def __init__(self) -> None:
+        self._returns_at_ms: dict[int, int] = {}
+        """For each member that has ever been ready, the time from which it may be listed."""
+
+    def select(self, ready: Mapping[int, bool], now_ms: int) -> set[int]:
+        """Take the readiness of all members by node ID, and return the IDs of those to list."""
+        known = self._returns_at_ms
+        self._returns_at_ms = {
+            node_id: known.get(node_id, now_ms) if is_ready else now_ms + limits.DNS_READY_RETURN_MS
+            for node_id, is_ready in ready.items()
+            if is_ready or node_id in known
+        }
+        steady = {node_id for node_id, at_ms in self._returns_at_ms.items() if at_ms <= now_ms}
+        return steady or {node_id for node_id, is_ready in ready.items() if is_ready}
+
+
+class ReadyMembers:
+    def __init__(self, node: NodeBase, network: Network, currency: NodeCurrency) -> None:
+        self._node = node
+        self._network = network
+        self._currency = currency
+        self._damping = Damping()
+        self._processes: dict[int, Process] = {}
+        self._read_at: object = None
+
+    def describe(self, members: Iterable[PublishedNode]) -> Iterator[PublishedNode]:
+        """Add their listeners and their readiness to the members, which have only their cluster addresses."""
+        with suppress(StorageError, lmdb.Error):  # A damaged store leaves the last known processes.
+            self._read_processes()
+        described = [(member, self._processes.get(member.node_id) or Process()) for member in members]
+        currency = self._currency.of_members()
+        running = self._network.reachable_nodes()
+        ready = {
+            # The incarnation shows that the process which has published its listeners is still running.
+            member.node_id: currency.get(member.node_id) is Currency.CURRENT
+            and (member.public_key, process.incarnation) in running
+            and bool(process.web_hosts)
+            for member, process in described
+        }
+        listed = self._damping.select(ready, self._node.clock.monotonic_ms())
+        names = self._node.config.dns_server.acme_names
+        served = {name for _, process in described for name in process.https_names}
+        for member, process in described:
+            # A name for which no member listens yet belongs to all of them, so that it is never empty.
+            own_names = (name for name in names if name in process.https_names or name not in served)
+            yield replace(
+                member,
+                dns_hosts=process.dns_hosts,
+                web_hosts=process.web_hosts or tuple(host for host, _port in member.addresses),
+                web_names=tuple(map(name_from_text, own_names)),
+                is_ready=member.node_id in listed,
+            )
+
+    def _read_processes(self) -> None:
+        node = self._node
+        roster = node.consensus.roster
+        inputs = (node.settings_generation, roster)
+        if inputs == self._read_at:
+            return
+        processes = {each.node_id: member_process(node.settings, each.node_id) for each in roster.members}
+        own = processes.get(node.node_id)
+        if own is not None and own.incarnation != self._network.incarnation.hex():
+            del processes[node.node_id]  # After a restore or a move, it describes another machine.
+        self._processes = processes
+        self._read_at = inputs

@@ -1,0 +1,3 @@
+module aspen/bench/replay
+
+go 1.19
