@@ -2,7 +2,7 @@
 
 import pytest
 
-from aspen.cli.node.installed import EnvironmentFile
+from aspen.cli.node.environment_file import EnvironmentFile
 
 
 @pytest.fixture

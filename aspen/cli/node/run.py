@@ -207,7 +207,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     log level to `warning`.
     """
     from aspen.base.files import directory_contents
-    from aspen.cli.node.installed import EnvironmentFile
+    from aspen.cli.node.environment_file import EnvironmentFile
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.shared import with_received
     from aspen.config.sources import NODE_DEFAULTS, load_config

@@ -17,7 +17,8 @@ from aspen import limits
 from aspen.base.files import create_file, sync_directory
 from aspen.base.files import read_text as read_saved_text
 from aspen.cli.doctor.machine import lock_holder
-from aspen.cli.node.installed import Unit, as_unit_user, find_unit, parse_environment_file
+from aspen.cli.node.environment_file import parse_environment_file
+from aspen.cli.node.installed import Unit, as_unit_user, find_unit
 from aspen.cli.setup.files import with_variables
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
