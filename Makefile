@@ -30,7 +30,7 @@
 #   make install-prepared    install that build, which takes seconds
 #   make uninstall       remove what `make install` installed
 #   make deb             build a Debian package in dist/; WHEEL_FILE=… packages a wheel that is already built
-#   make test-deb        install, upgrade and remove that package, set up a cluster with it, and run lintian (needs root)
+#   make test-deb        install, upgrade and remove that package, set up a cluster with it, and run lintian (needs root and cargo)
 #   make release         build the source archive, wheel, Debian package and image in dist/ (PRIVATE_DOCKER=1 needs no daemon)
 #   make clean           remove the virtual environment and caches, but keep the data of `run` and `cluster`
 
@@ -213,6 +213,7 @@ deb:
 
 test-deb: deb $(VENV)/.installed-test
 	@scripts/test-programs.sh lintian mmdebstrap
+	@scripts/iroh-endpoint.sh
 	$(BIN)/python -m pytest --nightly --exitfirst --verbose tests/packaging/test_deb_*.py $(ARGS)
 
 release:

@@ -18,10 +18,7 @@ if ! command -v iroh-dns-server >/dev/null; then
   ln -sf "$folder/bin/iroh-dns-server" build/nightly/programs/
 fi
 
-command -v cargo >/dev/null || { echo "Install Rust's cargo, to build an iroh endpoint."; exit 1; }
-folder=${XDG_CACHE_HOME:-$HOME/.cache}/aspen/iroh-endpoint
-cargo build --quiet --manifest-path tests/support/iroh/endpoint/Cargo.toml --target-dir "$folder"
-ln -sf "$folder/debug/iroh-endpoint" build/nightly/programs/
+scripts/iroh-endpoint.sh
 
 if command -v go >/dev/null; then
   go build -C tests/zones/primary/miekg -o "$PWD/build/miekg"
