@@ -81,6 +81,7 @@ _RELEASE_TESTS: Final = (
     "tests/packaging/test_deb_setup.py",
     "tests/packaging/test_release.py",
     "tests/packaging/test_deb_cluster.py",
+    "tests/packaging/test_deb_relay.py",
     "tests/packaging/test_deb_life_cycle.py",
     "tests/docs/test_upgrade_guide.py::test_switch_to_the_debian_package_and_back",
 )
@@ -143,6 +144,7 @@ GATE: Final = (
     Stage(
         "release",
         "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper python3-dev && "
+        "scripts/iroh-endpoint.sh && "
         'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
         (".",),  # The source archive contains every file.
         f"--nightly {' '.join(_RELEASE_TESTS)}",
