@@ -156,6 +156,15 @@ class Nodes(Output):
             return self.listed_addrs
         return list(dict.fromkeys(target.addr for target in self.targets))
 
+    @property
+    def may_fail_over(self) -> bool:
+        """Whether there are several URLs, or a name that may stand for several nodes, now or later."""
+        from aspen.client.calls import parse_url
+        from aspen.client.failover import has_name
+
+        first, *others = self.listed_addrs
+        return bool(others) or has_name(parse_url(first))
+
     @cached_property
     def targets(self) -> list[Target]:
         """The nodes in the order in which to try them, starting with the first that responds."""
@@ -253,15 +262,11 @@ class Nodes(Output):
         import asyncio
 
         from aspen.client import Client, NodeClient
-        from aspen.client.calls import parse_url
-        from aspen.client.failover import has_name
 
         async def run() -> T:
-            first, *others = self.addrs
+            addrs, token = self.addrs, self.token
             # With one fixed node, an address that is wrong is reported at once, and not after retries.
-            may_fail_over = others or has_name(parse_url(first))
-            token = self.token
-            client = Client(self.addrs, token=token) if may_fail_over else NodeClient(first, token=token)
+            client = Client(addrs, token=token) if self.may_fail_over else NodeClient(addrs[0], token=token)
             async with client:
                 return await action(client)
 

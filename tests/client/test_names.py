@@ -48,7 +48,7 @@ class Site:
             self.requests.append(SimpleNamespace(ip=ip, host=request.host, key=key))
             if ip in self.failing:
                 request.transport.abort()
-        return web.json_response({"revision": 1, "changed": 1, "ip": ip})
+        return web.json_response({"revision": 1, "changed": 1, "service": "web", "instances": [], "ip": ip})
 
 
 @pytest.fixture
@@ -145,6 +145,12 @@ async def test_command_repeats_a_write_on_another_address_with_its_key(site, mon
     assert (first.ip, second.ip, f"https://{second.host}") == (A, B, site.url)
     assert first.key == second.key is not None
     assert site.look_ups == 1
+
+
+async def test_watch_of_a_service_moves_to_another_address(site):
+    site.failing = {A}
+    await asyncio.to_thread(aspen, "service", "watch", "web", "--count", 1, "--addr", site.url)
+    assert [request.ip for request in site.requests] == [A, B]
 
 
 @pytest.mark.parametrize("command", ["accept-damage", "rotate-identity", "confirm-clock", "init"])

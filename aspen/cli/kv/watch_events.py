@@ -65,7 +65,7 @@ class Watch:
             sources = await self._open_keys(client, stack, for_command=for_command)
             # With no node to move to, `Client` would retry a long poll for a long time before it reports.
             poller: Client | NodeClient = client
-            if len(self.nodes.addrs) == 1:
+            if not self.nodes.may_fail_over:
                 poller = await stack.enter_async_context(
                     NodeClient(self.nodes.addrs[0], token=self.nodes.token)
                 )
