@@ -38,6 +38,7 @@ NAMES: Final = (
     "net",
     "queries",
     "repair",
+    "services",
     "shares",
     "signing",
     "size",

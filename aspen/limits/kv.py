@@ -38,12 +38,18 @@ SERVICE_SIGNED_ADDITIONAL: Final = 32
 SERVICE_RESPONSE_CACHE_SIZE: Final = 8
 # A long poll waits at most this long for a service to change.
 SERVICE_WAIT_MS: Final = 300_000
-# The DNS server caches the instances of a service for this long.
+# A process that answers DNS queries looks for changed services at most this often. After more than this many
+# changes to the store, it compares each service instead.
+SERVICE_HISTORY_MS: Final = 1
+SERVICE_HISTORY_CHANGES: Final = 4_096
+# It reads a service that keeps changing at most this often.
 SERVICE_CACHE_MS: Final = 200
-# That cache is limited to this many services and total instances, which take about 10 MB per UDP worker.
-SERVICE_CACHE_NAMES: Final = 1_024
-SERVICE_CACHE_INSTANCES: Final = 10_000
-# For each service, it also holds the finished records for this many combinations of origin and tag.
+# The estimated memory of its decoded services, which has room for 100,000 instances with a few tags each.
+SERVICE_CACHE_BYTES: int = 96 * 1_048_576
+# Its reply cache grows by this much for each of those instances, up to this total.
+SERVICE_REPLY_BYTES: Final = 1_024
+SERVICE_REPLIES_BYTES: Final = 100 * 1_048_576
+# For each service, it also keeps the finished records for this many combinations of origin and tag.
 SERVICE_CACHE_NODES: Final = 8
 
 # --- Reads ------------------------------------------------------------------------------------

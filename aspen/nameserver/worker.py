@@ -308,7 +308,7 @@ class Worker:
             records, settings, zones, self._members, kv_store, self._online, registry, views
         )
         self._read_status()
-        responder = Responder(self._context, is_notified=True)
+        responder = Responder(self._context, is_notified=True, extra_bytes=registry.reply_bytes)
         if old_store is None:
             self._answers = UdpAnswers(
                 responder,

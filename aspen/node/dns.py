@@ -115,19 +115,20 @@ class NodeDns(Part):
         if dht is not None and dht.performs_lookups:
             records = FallbackPacketSource(records, dht.chooser, self._member_records.blocks)
         kv_texts = LmdbKvSource(node.store)
+        registry = RegistryReader(kv_texts)
         context = AnswerContext.build(
             records,
             self.settings,
             node.zones,
             self._member_records,
             kv_texts,
-            registry=RegistryReader(kv_texts),
+            registry=registry,
             view_source=ViewReader(node.zones),
         )
         context.status.now_s = int(node.now_s())
         context.status.staleness = Staleness(self._page.dns_staleness)
         self.context = context
-        self.responder = Responder(_for_transports(context))
+        self.responder = Responder(_for_transports(context), extra_bytes=registry.reply_bytes)
         """All transports of this process share its cache."""
         self._origin_keys = OriginKeys(
             context.online, node.settings, node.zone_changes.origins, node.dnssec.keys_of

@@ -14,7 +14,6 @@ from aspen.limits import (
     DNS_UDP_EDNS_BYTES,
     DNS_UDP_LARGE_BURST,
     DNS_UDP_LARGE_BYTES,
-    SERVICE_CACHE_INSTANCES,
     SERVICE_INSTANCES,
 )
 from aspen.operations.registry import is_label
@@ -266,11 +265,3 @@ def test_a_drained_instance_has_no_records(replica):
         replica.now_s += 1
         passing = replica.services.instances(b"web").passing
         assert [each.label.decode() for each in passing] == [name for name in names if name not in drained]
-
-
-def test_instance_cache_is_bounded(replica):
-    services = [b"s%d" % number for number in range(SERVICE_CACHE_INSTANCES // 500 + 1)]
-    replica.pairs = {b"aspen/services/%b/i%d" % (name, n): INSTANCE for name in services for n in range(500)}
-    results = [replica.services.instances(name) for name in services]
-    assert {len(each.passing) for each in results} == {500}
-    assert [replica.services.instances(services[at]) is results[at] for at in (-1, -2)] == [True, False]

@@ -193,7 +193,9 @@ class WorkerProcess(Process):
         views = ViewReader(zones, is_shared=True)
         packets = SnapshotRecords(site.store, PACKET_CLOCK)
         self._readers = zones, views, packets
-        super().__init__(site, Responder(site.context_with(packets, views), is_notified=True))
+        context = site.context_with(packets, views)
+        extra_bytes = context.services.registry.reply_bytes
+        super().__init__(site, Responder(context, is_notified=True, extra_bytes=extra_bytes))
 
     def release(self) -> None:
         for reader in self._readers:

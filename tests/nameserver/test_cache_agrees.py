@@ -60,7 +60,7 @@ FAULTS = {
     "expired signature": ("dns.answer.validity.Validity.expire_at", None),
     "reach too wide": ("dns.answer.validity.Validity.limit_to_name", None),
     "proof of another gap": ("dns.cache.replies._gap", b"gap"),
-    "no rotation": ("dns.answer.rotation.Rotation.peek_index", 0),
+    "no rotation": ("dns.cache.replies._rotating_bounds", ()),
     "case of another client": ("dns.answer.lookup._Resolver._note_copied_case", None),
 }
 """A function, and the constant that it returns in place of doing its work."""

@@ -125,11 +125,11 @@ async def test_cookies_and_subnets_share_the_entries(site):
         assert kinds_that_need_the_pipeline(site.worker, options=[option]) == []
 
 
-async def test_each_order_of_a_service_is_built_once(site):
+async def test_one_entry_serves_every_order_of_a_service(site):
     site.apply(registration(5))
     site.notify()
     query = query_for("web.service.aspen.local", "SRV", use_edns=0)
-    assert [site.worker.ask(query, address=INSIDER) for _ in range(50)].count("pipeline") == 5
+    assert [site.worker.ask(query, address=INSIDER) for _ in range(50)].count("pipeline") == 1
 
 
 @each_signing

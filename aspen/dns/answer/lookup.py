@@ -1000,7 +1000,8 @@ class _Resolver:
             resolution.answer.append(to_records(owner, result.rrtype, rrset))
         if result.verdict is Verdict.DATA:
             if origin is None and not self._context.policy.minimal_responses and not self._is_oversized:
-                resolution.additional = find_addresses(zone, owner, result.rrtype, rrset)
+                # These don't rotate, so that one cached reply serves every order of the answer.
+                resolution.additional = find_addresses(zone, owner, result.rrtype, result.rrset)
             return None
         self._alias_count += 1
         if result.verdict is Verdict.ALIAS:

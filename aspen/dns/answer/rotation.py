@@ -26,7 +26,3 @@ class Rotation:
         """Return the index of the record that comes first in the next answer with `count` records."""
         self._fraction = (self._fraction + _GOLDEN_FRACTION) & _FRACTION_MASK
         return (self._fraction * count) >> _FRACTION_BITS
-
-    def peek_index(self, count: int) -> int:
-        """Return what `next_index` would, without advancing."""
-        return (((self._fraction + _GOLDEN_FRACTION) & _FRACTION_MASK) * count) >> _FRACTION_BITS

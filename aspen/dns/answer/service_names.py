@@ -19,7 +19,7 @@ go, and the RRset needs only one signature. `lookup` rotates the records of each
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from ipaddress import ip_address
 from struct import Struct
@@ -52,8 +52,9 @@ class Instance(NamedTuple):
     passing: bool
     """True if the instance is healthy."""
     ttl_s: int
-    addresses: Mapping[int, tuple[bytes, ...]]
-    """The RDATA of its A and AAAA records, by type."""
+    ipv4: tuple[bytes, ...]
+    ipv6: tuple[bytes, ...]
+    """The RDATA of its A and AAAA records."""
     srv: bytes
     """The SRV RDATA up to the target's first label, or empty if the instance has no port."""
 
@@ -61,16 +62,14 @@ class Instance(NamedTuple):
 def encode_instance(name: str, instance: ServiceInstance) -> Instance:
     """Encode the DNS records of a registered instance."""
     packed = [ip_address(address).packed for address in instance.addresses]
-    addresses = {
-        A: tuple(address for address in packed if len(address) == 4),
-        AAAA: tuple(address for address in packed if len(address) == 16),
-    }
+    ipv4 = tuple(address for address in packed if len(address) == 4)
+    ipv6 = tuple(address for address in packed if len(address) == 16)
     port = instance.port
     label = _instance_label(name).encode()
     srv = _SRV.pack(_PRIORITY, instance.weight, port) + _label(label) if port else b""
     # A tag with an asterisk could act as a wildcard, so it has no name in DNS.
     tags = tuple([tag.encode().lower() for tag in instance.tags if "*" not in tag])
-    return Instance(label, tags, instance.passing, instance.ttl_s, addresses, srv)
+    return Instance(label, tags, instance.passing, instance.ttl_s, ipv4, ipv6, srv)
 
 
 def _instance_label(instance_id: str) -> str:
@@ -89,11 +88,11 @@ class Instances:
 
     __slots__ = ("_all", "_tagged", "by_label", "nodes", "passing", "version")
 
-    def __init__(self, instances: Sequence[Instance] = ()) -> None:
+    def __init__(self, instances: Sequence[Instance] = (), version: int = 0) -> None:
         """`instances` must be sorted by ID."""
         self._all = instances
-        self.version = object()
-        """Identifies these instances for a cache, without keeping them in memory."""
+        self.version = version
+        """A hash that identifies these instances for a cache, without keeping them in memory."""
         self.passing = [instance for instance in instances if instance.passing]
         self.by_label = {instance.label: instance for instance in instances}
         self._tagged: dict[bytes, list[Instance]] | None = None
@@ -105,6 +104,9 @@ class Instances:
 
     def tagged(self, tag: bytes) -> Sequence[Instance] | None:
         """Return the healthy instances with a tag, or None if no instance has the tag, healthy or not."""
+        return self._by_tag().get(tag)
+
+    def _by_tag(self) -> dict[bytes, list[Instance]]:
         if self._tagged is None:
             self._tagged = {}
             for instance in self._all:
@@ -112,12 +114,12 @@ class Instances:
                     healthy = self._tagged.setdefault(instance_tag, [])
                     if instance.passing:
                         healthy.append(instance)
-        return self._tagged.get(tag)
+        return self._tagged
 
     def has_tag_below(self, suffix: bytes) -> bool:
         """Return True if a tag ends with these labels, as `v1.2` does with `2`."""
         ending = b"." + suffix
-        return any(tag.endswith(ending) for instance in self._all for tag in instance.tags)
+        return any(tag.endswith(ending) for tag in self._by_tag())
 
 
 class Registry(Protocol):
@@ -136,7 +138,7 @@ def is_service_name(name: bytes, origin: bytes) -> bool:
 
 
 class ServiceNames:
-    """The `service.<origin>` subtree. Every lookup reads the registry."""
+    """The `service.<origin>` subtree. Every lookup asks the registry."""
 
     def __init__(self, registry: Registry) -> None:
         self.registry = registry
@@ -173,7 +175,7 @@ class ServiceNames:
         if len(labels) == 2 and labels[1] == _INSTANCES_LABEL:
             instance = instances.by_label.get(labels[0])
             if instance is not None:
-                addresses = instance.addresses.items() if instance.passing else ()
+                addresses = ((A, instance.ipv4), (AAAA, instance.ipv6)) if instance.passing else ()
                 return {rrtype: RRset(instance.ttl_s, rdatas) for rrtype, rdatas in addresses if rdatas}
         tag = b".".join(labels)
         node = _service_node(instances, service, origin, tag)
@@ -222,10 +224,10 @@ def _build_node(passing: Sequence[Instance], service: bytes, origin: bytes) -> N
     ttl = min(instance.ttl_s for instance in passing)
     target_suffix = _label(_INSTANCES_LABEL) + _label(service) + _SERVICE + origin
     rdatas = {
-        rrtype: _fit_rrset(rdata for instance in passing for rdata in instance.addresses[rrtype])
-        for rrtype in (A, AAAA)
+        A: _fit_rrset(rdata for instance in passing for rdata in instance.ipv4),
+        AAAA: _fit_rrset(rdata for instance in passing for rdata in instance.ipv6),
+        SRV: _fit_rrset(instance.srv + target_suffix for instance in passing if instance.srv),
     }
-    rdatas[SRV] = _fit_rrset(instance.srv + target_suffix for instance in passing if instance.srv)
     return {rrtype: RRset(ttl, fitting) for rrtype, fitting in rdatas.items() if fitting}
 
 

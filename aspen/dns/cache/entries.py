@@ -21,6 +21,7 @@ READ_OVERHEAD_BYTES: Final = 320
 """The same for each packet, service or key that an entry depends on."""
 ZONE_OVERHEAD_BYTES: Final = 128
 """The same for each zone after the first."""
+_BOUND_BYTES: Final = 40
 _SAMPLES: Final = 5
 _STRIDE: Final = 1_000_003
 """A prime above the number of entries. Steps of this size visit all of them, but not in order of age."""
@@ -41,7 +42,11 @@ class Entry:
         self.clients = clients
         self.until_s = until_s
         self.turns = 0
-        """If this isn't 0, the reply rotates, and each of its orders has an entry of its own."""
+        """If this isn't 0, the reply rotates, and has this many orders."""
+        self._turn = 0
+        """Which of those orders `sections` has."""
+        self._bounds: tuple[int, ...] = ()
+        """The offset in `sections` of each rotating record, and of the end of the last."""
         self.size = _ENTRY_OVERHEAD_BYTES + len(sections)
         self.checked_at = 0
         """The logical time at which `dependency` last held. It stays 0 if that is volatile."""
@@ -50,8 +55,28 @@ class Entry:
     def copy(self) -> Entry:
         entry = Entry(self.header, self.sections, self.dependency, self.clients, self.until_s)
         entry.turns = self.turns
+        entry._turn = self._turn
+        entry._bounds = self._bounds
         entry.size = self.size
         return entry
+
+    def rotate(self, turns: int, turn: int, bounds: tuple[int, ...]) -> None:
+        """Make the reply rotate. `bounds` is empty if its records were left out for lack of room."""
+        self.turns = turns
+        self._turn = turn
+        self._bounds = bounds
+        self.size += _BOUND_BYTES * len(bounds)
+
+    def sections_at(self, turn: int) -> bytes:
+        """Return `sections` in another order. No compression pointer leads into the rotating records."""
+        sections = self.sections
+        bounds = self._bounds
+        if not bounds:
+            return sections
+        start = bounds[0]
+        first = bounds[(turn - self._turn) % self.turns]
+        end = bounds[-1]
+        return b"%b%b%b%b" % (sections[:start], sections[first:end], sections[start:first], sections[end:])
 
 
 class Entries:
@@ -59,7 +84,7 @@ class Entries:
         self.by_key: dict[bytes, Entry] = {}
         self.size = 0
         """The estimated memory of all entries, in bytes."""
-        self._capacity = limits.DNS_CACHE_BYTES
+        self.capacity = limits.DNS_CACHE_BYTES
         self._keys: list[bytes] = []
         """The keys of `by_key`, for sampling."""
         self._position = 0
@@ -74,7 +99,7 @@ class Entries:
 
     def admits(self, key: bytes) -> bool:
         """Return True if an entry for this key is worth making. An outdated one is always replaced."""
-        if self.size < self._capacity:
+        if self.size < self.capacity:
             return True
         hashed: i64 = hash(key)
         slot = hashed % _RECENT_MISSES
@@ -86,7 +111,7 @@ class Entries:
     def put(self, key: bytes, entry: Entry, now_s: int) -> None:
         entry.size += len(key)
         entry.used_at_s = now_s
-        while self._keys and self.size > self._capacity:
+        while self._keys and self.size > self.capacity:
             self._evict()
         replaced = self.by_key.get(key)
         if replaced is None:

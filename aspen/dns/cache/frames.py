@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.dns.answer.packet_answers import Outcome, PrecomputedAnswer
-from aspen.dns.answer.rotation import Rotation
 from aspen.dns.cache.entries import Entry
 from aspen.dns.cache.groups import Group
 from aspen.dns.dnssec.nsec3 import HASH_LABEL_BYTES, hash_name
@@ -69,14 +68,10 @@ class Frame(Entry):
         rcode = _NXDOMAIN if answer.outcome is Outcome.NXDOMAIN else _NOERROR
         return self._fill(rcode, answer.record_count, 1, answer.records + soa)
 
-    def with_rrset(self, group: Group, query: Query, rotation: Rotation, now_s: int) -> Entry | None:
+    def with_rrset(self, group: Group, query: Query, now_s: int) -> Entry | None:
         """Return None if the RRset must be signed, but doesn't have exactly one valid signature."""
         count = group.count
         records = group.records
-        turns = count if group.region.rotates_addresses and count > 1 and query.qtype in (A, AAAA) else 0
-        if turns:  # All address records of one type have the same size.
-            start = rotation.peek_index(turns) * (len(records) // count)
-            records = records[start:] + records[:start]
         signed = signed_zone(group, query)
         if signed is None:
             entry = self.with_answer(count, records)
@@ -89,7 +84,9 @@ class Frame(Entry):
             signature = b"%b%b%b%b%b" % (_QUESTION_POINTER, _RRSIG_TYPE_AND_CLASS, ttl, length, rrsig)
             entry = self.with_answer(count + 1, records + signature)
             entry.until_s = now_s + left_s + 1
-        entry.turns = turns
+        if group.region.rotates_addresses and count > 1 and query.qtype in (A, AAAA):
+            # All address records of one type have the same size.
+            entry.rotate(count, 0, tuple(range(0, len(records) + 1, len(records) // count)))
         return entry
 
 

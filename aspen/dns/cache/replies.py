@@ -10,7 +10,8 @@ question, which are copied from each query::
     ID (query) + flags and counts (entry) + question (query) + records and OPT record (entry)
 
 Owners that repeat the queried name are pointers to the question, so they follow its letter case. Stored names
-keep their own case, so in the entries for mixed-case queries they never point to the question.
+keep their own case, so in the entries for mixed-case queries they never point to the question. If
+the records of the answer rotate, one entry serves all of their orders.
 
 With each reply, the pipeline says how far it reaches (`Reach`). A query looks for an entry in two places:
 
@@ -39,7 +40,7 @@ from aspen.dns.cache.entries import READ_OVERHEAD_BYTES, ZONE_OVERHEAD_BYTES, En
 from aspen.dns.cache.frames import Frame, Nsec3Frame, cut_nsec3_frame, signed_zone
 from aspen.dns.cache.groups import Group, NameGroups
 from aspen.dns.dnssec.nsec3 import hash_name
-from aspen.dns.wire.message import ID_BYTES, Query
+from aspen.dns.wire.message import AAAA, ID_BYTES, SRV, A, Query, read_record, section_counts
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS, split_labels
 from aspen.dns.zones.zone import SignedZone
 from aspen.errors import IdentityError
@@ -50,8 +51,7 @@ _MISSING: Final = b"M"
 _NO_DATA: Final = b"N"
 _STORED: Final = b"S"
 _PACKETS: Final = b"P"
-_TURN: Final = b"T"
-_TURN_BYTES: Final = 2
+_ROTATING_TYPES: Final = (A, AAAA, SRV)
 
 
 @mypyc_attr(acyclic=True, free_list_len=1)
@@ -78,7 +78,6 @@ class ReplyCache:
         self.entries = Entries()
         self.now_s = 0
         self._changes = changes
-        self._rotation = context.rotation
         self._origins = context.origins
         self._packets = context.packets
         self._read_packet = context.packets.packet_answers
@@ -89,13 +88,7 @@ class ReplyCache:
     # --- finding ------------------------------------------------------------------------------
 
     def get(self, key: bytes, client: bytes) -> Entry | None:
-        """Return a valid entry, in the next order of the rotation. Raises the errors of `PacketSource`."""
-        entry = self._get_if_valid(key, client)
-        if entry is None or not entry.turns:
-            return entry
-        return self._get_if_valid(_turn_key(key, self._rotation.peek_index(entry.turns)), client)
-
-    def _get_if_valid(self, key: bytes, client: bytes) -> Entry | None:
+        """Return a valid entry. Raises the errors of `PacketSource`."""
         entry = self.entries.by_key.get(key)
         if entry is None or self.now_s >= entry.until_s:
             return None
@@ -152,11 +145,11 @@ class ReplyCache:
             return None
         lookup.is_hit = False
         if isinstance(shared, Frame):
-            entry = shared.with_rrset(group, lookup.query, self._rotation, self.now_s)
+            entry = shared.with_rrset(group, lookup.query, self.now_s)
         else:
             entry = shared.copy()
         if entry is not None and self.entries.admits(lookup.name_key):
-            self._put(lookup.name_key, entry, self._rotation.peek_index(entry.turns))
+            self._put(lookup.name_key, entry)
         return entry
 
     def _find_in_packet(self, lookup: Lookup, origin: bytes, key_offset: i64) -> Entry | None:
@@ -225,12 +218,11 @@ class ReplyCache:
             entry.dependency = Both(entry.dependency, dependency)
         entry.size += READ_OVERHEAD_BYTES * (len(reads) + validity.reads_settings)
         entry.size += ZONE_OVERHEAD_BYTES * (len(validity.apexes) - 1)
-        entry.turns = validity.turns
-        self._put(key, entry, validity.turn)
+        if validity.turns:
+            entry.rotate(validity.turns, validity.turn, _rotating_bounds(reply, lookup.query.question_end))
+        self._put(key, entry)
 
-    def _put(self, key: bytes, entry: Entry, turn: int = 0) -> None:
-        if entry.turns:
-            self.entries.put(_turn_key(key, turn), entry.copy(), self.now_s)
+    def _put(self, key: bytes, entry: Entry) -> None:
         self.entries.put(key, entry, self.now_s)
 
 
@@ -238,8 +230,18 @@ def _group_key(kind: bytes, encloser: bytes, lookup: Lookup) -> bytes:
     return b"%b%b%b%b" % (kind, encloser, lookup.shape, OCTETS[len(lookup.query.name)])
 
 
-def _turn_key(key: bytes, turn: int) -> bytes:
-    return b"%b%b%b" % (_TURN, turn.to_bytes(_TURN_BYTES, "big"), key)
+def _rotating_bounds(reply: bytes, question_end: int) -> tuple[int, ...]:
+    """Locate the rotating RRset for `Entry.rotate`. The rest of an answer is aliases and signatures."""
+    bounds: list[int] = []
+    offset = question_end
+    for _ in range(section_counts(reply)[1]):
+        record = read_record(reply, offset)
+        if record.rrtype in _ROTATING_TYPES:
+            if not bounds:
+                bounds.append(offset - question_end)
+            bounds.append(record.rdata_end - question_end)
+        offset = record.rdata_end
+    return tuple(bounds)
 
 
 def _gap(zone: SignedZone, group: Group) -> bytes:

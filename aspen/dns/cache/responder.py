@@ -7,6 +7,7 @@ Only packets and settings have no cheap version, so it either reads them again o
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
@@ -43,11 +44,17 @@ class Outcome(Enum):
 class Responder:
     """Call `answer` for each message of a batch, and then `end_batch`, without yielding in between."""
 
-    def __init__(self, context: AnswerContext, *, is_notified: bool = False) -> None:
+    def __init__(
+        self,
+        context: AnswerContext,
+        *,
+        is_notified: bool = False,
+        extra_bytes: Callable[[], int] | None = None,
+    ) -> None:
         """Set `is_notified` if the caller reports packets and settings to `changes`.
 
         Otherwise, each batch reads those that it needs. Without a view source in `context`, no zone may be
-        created or deleted.
+        created or deleted. `extra_bytes` says how far the cache may currently exceed its usual size.
         """
         self.context = context
         self.changes = Changes()
@@ -58,6 +65,7 @@ class Responder:
         self.epoch = 0
         """Changes with the first batch that sees other zones, views, origins or members."""
         self._is_notified = is_notified
+        self._extra_bytes = extra_bytes
         self._is_in_batch = False
         self._allowed_clients = context.policy.allowed_clients
         self._subnet_clients = context.policy.subnet_clients
@@ -182,10 +190,11 @@ class Responder:
             reply = self._run_pipeline(request, lookup)
         else:
             self.outcome = Outcome.CACHED if lookup is None or lookup.is_hit else Outcome.LOOKED_UP
+            sections = entry.sections
             if entry.turns:
-                self.context.rotation.next_index(entry.turns)
+                sections = entry.sections_at(self.context.rotation.next_index(entry.turns))
             question = message[HEADER_BYTES : query.question_end]
-            reply = b"%b%b%b%b" % (message[:ID_BYTES], entry.header, question, entry.sections)
+            reply = b"%b%b%b%b" % (message[:ID_BYTES], entry.header, question, sections)
         return add_subnet(reply, subnet_option, limit) if subnet_option else reply
 
     def _select_views(self, query: Query, client: bytes) -> tuple[int, bytes]:
@@ -259,6 +268,8 @@ class Responder:
         if lookup.group is not None:
             request.encloser_bytes = len(lookup.group.encloser)
         reply = answer_request(request, lookup.groups.context)
+        if self._reads and self._extra_bytes is not None:
+            self.cache.entries.capacity = limits.DNS_CACHE_BYTES + self._extra_bytes()
         if reply.validity is not None:
             self.cache.file(lookup, reply.message, reply.validity, self._reads)
         self.outcome = _outcome(reply, request.reserved_bytes)

@@ -342,6 +342,14 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         has_entry = cursor.next()
 
 
+class HistoryPosition(NamedTuple):
+    """How far a reader has followed the history."""
+
+    environment: object
+    """See `LmdbKv.environment`."""
+    revision: int
+
+
 class LmdbKvSource:
     """Reads keys for the DNS view of the key-value store (implements `aspen.dns.answer.kv_zone.KvSource`)."""
 
@@ -362,3 +370,25 @@ class LmdbKvSource:
         with self._store.read() as txn:
             pairs = islice(pairs_under(txn, self._store.tables["kv"], prefix), limit)
             return [(key, stored[HEADER.size :]) for key, stored in pairs]
+
+    def changed_keys(
+        self, after: HistoryPosition | None, limit: int
+    ) -> tuple[HistoryPosition, list[bytes] | None]:
+        """Return the current position, and the keys that have changed since an earlier one.
+
+        The keys are None if the history doesn't have them all, or if there are more than `limit` changes.
+        """
+        store = self._store
+        environment = store.environment
+        with store.read() as txn:
+            state = read_state(store, txn)
+            position = HistoryPosition(environment, state.revision)
+            if after is None or after.environment is not environment:
+                return position, None
+            if after.revision == state.revision:
+                return position, []
+            if not max(state.compacted, state.revision - limit) <= after.revision < state.revision:
+                return position, None
+            events = pairs_under(txn, store.tables["kv_events"], start=U64.pack(after.revision + 1))
+            keys = [event_key[U64.size :] for event_key, _ in islice(events, limit + 1)]
+        return position, keys if len(keys) <= limit else None

@@ -110,6 +110,9 @@ class Pairs:
     def any_under(self, prefix: bytes) -> bool:
         return bool(self.first_under(prefix, 1))
 
+    def changed_keys(self, after: None, limit: int) -> tuple[None, None]:
+        return None, None
+
 
 class Served:
     """A server without sockets. `ask` parses every reply with dnspython, an independent decoder.
