@@ -193,6 +193,17 @@ def test_a_restore_needs_the_secret_that_decrypts_the_backup(machine, tmp_path, 
         plan(machine, restore=backup)
 
 
+def test_a_restore_warns_of_a_typed_secret_that_it_cannot_check(machine, backup, tmp_path, capsys):
+    plain = backup_with(tmp_path / "plain.backup", {"other": b"value"})
+    plan(machine, restore=backup)
+    assert "can't be checked" not in capsys.readouterr().err
+    plan(machine, restore=plain)
+    assert "can't be checked" in capsys.readouterr().err
+    machine.add_variables({"ASPEN_CLUSTER_SECRET": SECRET})
+    plan(machine, restore=plain)
+    assert "can't be checked" not in capsys.readouterr().err
+
+
 def test_a_restore_refuses_a_truncated_backup_and_a_machine_with_data(machine, backup):
     write_joined(machine.data_dir, Joined(node_id=1))
     with pytest.raises(AspenError, match="has a node's data"):

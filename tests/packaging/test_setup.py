@@ -61,7 +61,9 @@ def test_a_backup_and_the_secret_make_a_complete_first_node(machines):
     assert new.block("ls -lR --full-time /etc/aspen /var/lib/aspen 2>&1 || true") == files
 
     old.block(set_aside)
-    printed = new.block(f"{restore} 2>&1", ASPEN_CLUSTER_SECRET=secret)
+    new.write("/root/aspen.env", old.block("cat /etc/aspen/aspen.env") + "\n")
+    new.block("install -m 600 /root/aspen.env /etc/aspen/aspen.env")
+    printed = new.block(f"{restore} 2>&1")
     print(printed)
     for unit in ("aspen.service", "aspen-backup.timer"):
         assert (new.show(unit, "ActiveState"), new.show(unit, "UnitFileState")) == ("active", "enabled")
@@ -77,6 +79,11 @@ def test_a_backup_and_the_secret_make_a_complete_first_node(machines):
     ]
     new.block("aspen record set www.example.org A 192.0.2.80")
     assert "RRSIG" in old.block("dig +dnssec @192.0.2.2 www.example.org")
+
+    # The node can read the file that was put back, so it takes a new admin token without a restart.
+    new.block(f"sed -i 's/^ASPEN_ADMIN_TOKEN=.*/ASPEN_ADMIN_TOKEN={'a1' * 32}/' /etc/aspen/aspen.env")
+    new.systemctl("reload aspen")
+    wait_until(lambda: new.run("/usr/local/bin/aspen", "token", "list").returncode == 0, "the token works")
 
 
 @pytest.mark.nightly

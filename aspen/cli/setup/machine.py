@@ -80,6 +80,11 @@ class Machine:
             if not any(directory.iterdir()):
                 os.chown(directory, owner, account.pw_gid)
 
+    def share_environment_file(self) -> None:
+        """Let the node read the file, to reload its secrets. A copy that root has put back is root's alone."""
+        if self.environment_file.exists():
+            self._let_service_read(self.environment_file)
+
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Exclude other runs of the command, which could generate different secrets."""

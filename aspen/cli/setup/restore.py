@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from aspen.cli.cluster.commands import backup_progress, warn_if_stalled, warn_of_suspect_clock
+from aspen.cli.common import warn
 from aspen.cli.setup.files import SECRET_VARIABLE
 from aspen.cli.setup.machine import Machine
 from aspen.cli.setup.questions import Questions
@@ -90,6 +91,12 @@ def find_secret(machine: Machine, questions: Questions, backup: Backup) -> str:
         raise AspenError(
             f"the cluster secret {source} doesn't decrypt this backup, so nothing was changed. Use the "
             "secret that the cluster had when the backup was taken"
+        )
+    if not backup.encrypted and not config.cluster_secret:
+        # A typo does no harm to this restore, but the operator's copy wouldn't decrypt later backups.
+        warn(
+            "nothing in this backup is encrypted, so the cluster secret can't be checked. Later backups need "
+            f"the one that you gave: afterwards, save a new copy of {machine.environment_file}"
         )
     return secret
 

@@ -72,6 +72,8 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
             machine.write(machine.config_file.with_suffix(".toml.orig"), old_text)
         machine.write(machine.config_file, plan.config_text)
         report(f"Wrote {machine.config_file}.")
+    if not plan.is_repeated:
+        machine.share_environment_file()
     _provide_certificate(machine, report)
     if not machine.is_node_running():
         machine.stop_node()  # systemd may be about to start it, and it would then compete for the ports.
