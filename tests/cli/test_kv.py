@@ -233,8 +233,8 @@ ETCD_EXPORT = {
     ("export", "warning"),
     [
         (CONSUL_EXPORT, "no flags, so it drops those of 1 key: 'app/größe'"),
-        (CONSUL_RESPONSE, "skipping 1 key with a Consul session, which would never end: 'leader'"),
-        (ETCD_EXPORT, "skipping 1 key with an etcd lease, which would never end: 'leader'"),
+        (CONSUL_RESPONSE, "skipping 1 key that a Consul session owns: 'leader'"),
+        (ETCD_EXPORT, "skipping 1 key that an etcd lease owns: 'leader'"),
     ],
 )
 def test_exports_of_consul_and_etcd_are_imported(kv, export, warning):
@@ -260,8 +260,9 @@ def test_nothing_is_imported_from_invalid_input(kv):
         ({"header": {}, "kvs": [{"key": "YQ=="}, {"key": "Yg=="}]}, "--keys-only"),
         ({"header": {}, "kvs": [{"key": "a"}]}, "entry 1: key is not base64"),
         ([*CONSUL_EXPORT, {"key": "b", "flags": 0, "value": "%"}], "entry 3: the value of 'b' is not base64"),
-        ([*CONSUL_EXPORT, {"key": "k" * 501, "flags": 0}], "entry 3: the key 'kkk"),
-        ([*CONSUL_EXPORT, {"key": "app/", "namespace": "qa"}], "entries 1 and 3 have the same key 'app/'"),
+        ([*CONSUL_EXPORT, {"key": "k" * 501, "value": ""}], "entry 3: the key 'kkk"),
+        ([*CONSUL_EXPORT, CONSUL_EXPORT[0] | {"namespace": "qa"}], "entries 1 and 3 have the same key"),
+        ([{"key": "debug"}], "entry 1: 'debug' has no value"),
         ([{"key": "debug", "value": "true"}], "entry 1: the value of 'debug' is not text in base64"),
         (["app/"], "entry 1: not an object"),
     ):

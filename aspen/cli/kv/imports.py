@@ -116,9 +116,8 @@ def _parse_json(text: str, first_line: int) -> Any:
         return json.loads(text)
     except json.JSONDecodeError as error:
         line = first_line + error.lineno - 1
-        raise InputError(
-            f"line {line}: not JSON: {error.msg}, column {error.colno}; {_FORMAT_HINT}"
-        ) from None
+        reason = f"{error.msg.removesuffix(' at')} at column {error.colno}"
+        raise InputError(f"line {line}: not JSON: {reason}; {_FORMAT_HINT}") from None
     except RecursionError:
         raise InputError(f"line {first_line}: nested too deeply") from None
     except ValueError as error:
@@ -222,7 +221,7 @@ def _read_foreign_export(chunks: Iterable[str]) -> list[_Entry]:
     kept = [entry for entry in entries if not entry.has_owner]
     if owned := [entry.key for entry in entries if entry.has_owner]:
         owner = "a Consul session" if is_consul else "an etcd lease"
-        warn(f"skipping {pluralize(len(owned), 'key')} with {owner}, which would never end: {_listed(owned)}")
+        warn(f"skipping {pluralize(len(owned), 'key')} that {owner} owns: {_listed(owned)}")
     if flagged := [entry.key for entry in kept if entry.has_flags]:
         warn(f"Aspen has no flags, so it drops those of {pluralize(len(flagged), 'key')}: {_listed(flagged)}")
     return kept
@@ -247,6 +246,8 @@ def _consul_entry(item: dict[str, Any]) -> _Entry:
     item = {name.lower(): value for name, value in item.items()}  # The HTTP API capitalizes them.
     _check_fields(item, _CONSUL_FIELDS)
     key = encode_text(item.get("key"), "key")
+    if "value" not in item:
+        raise InputError(f"{_shown(key)} has no value; {_FORMAT_HINT}")
     value = _foreign_value(item, key)
     # Consul always writes `flags`. An array without them may have plain values, and `true` is valid base64.
     if "flags" not in item and value.decode(errors="ignore").encode() != value:
