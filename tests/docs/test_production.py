@@ -169,7 +169,8 @@ def check_monitoring(node: Machine, client: Machine) -> None:
         return not empty
 
     def is_quiet() -> bool:
-        active = [rule for rule, result in zip(rules, evaluate(client, rules), strict=True) if result]
+        results = zip(rules, evaluate(client, rules), strict=True)
+        active = [(rule[:80], result) for rule, result in results if result]
         print(f"Active alerts: {active}")
         return not active
 
