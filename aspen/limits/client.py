@@ -186,9 +186,6 @@ WATCH_DEBOUNCE_PERIODS: Final = 10
 WATCH_RETRY_MIN_MS: Final = 1_000
 WATCH_RETRY_MAX_MS: Final = 30_000
 
-# If such a watch has to wait longer than this for the cluster at its start, it acts as with --initial.
-WATCH_START_MS: Final = 2_000
-
 # A watch of a service repeats its long poll after this time. It notices a silent node only afterwards.
 WATCH_SERVICE_POLL_MS: Final = 5_000
 

@@ -392,14 +392,13 @@ def test_watch_of_several_sources_needs_only_their_permissions(kv, client, singl
     def last_run(at_least: int) -> list[str]:
         return watcher.lines(at_least)[-1].split("|")
 
-    wait_until(lambda: any(line.startswith("service|front|") for line in watcher.lines()))
-    runs = len(watcher.lines())
+    assert last_run(1)[:2] == ["service", "front"]
     client.kv_put("right/new", "1")
-    assert last_run(runs + 1) == ["put", "right/new", "1"]
+    assert last_run(2) == ["put", "right/new", "1"]
     client.kv_delete("left/old")
-    assert last_run(runs + 2) == ["delete", "left/old", ""]
+    assert last_run(3) == ["delete", "left/old", ""]
     register(client, "front", "one")
-    assert [instance["id"] for instance in json.loads(last_run(runs + 3)[2])["instances"]] == ["one"]
+    assert [instance["id"] for instance in json.loads(last_run(4)[2])["instances"]] == ["one"]
 
 
 def test_busy_prefix_does_not_hold_back_another(kv, client, tmp_path):
@@ -430,11 +429,14 @@ def test_watch_with_a_command_waits_for_the_cluster_to_start(start, tmp_path):
         wait_settled(node)
         client.kv_put("b/key", "set")
         node.stop()
-        watcher = start([node], "watch", "--prefix", "a/", "--prefix", "b/", "--count", 1, "--", "cat")
-        wait_until(lambda: "will resume" in watcher.stderr.read_text())
+        watch = ("watch", "--prefix", "a/", "--prefix", "b/", "--count", 1)
+        watcher = start([node], *watch, "--initial", "--", "cat")
+        with_service = start([node], *watch, "--service", "web", "--", "printenv", "ASPEN_WATCH_EVENT")
+        wait_until(lambda: all("will resume" in each.stderr.read_text() for each in (watcher, with_service)))
         node.start()
         watcher.ends_with(0)
-    assert watcher.lines() == ["set"]
+        with_service.ends_with(0)
+    assert (watcher.lines(), with_service.lines()) == (["set"], ["service"])
 
 
 def test_watch_with_initial_catches_up_after_a_restore(start, tmp_path):

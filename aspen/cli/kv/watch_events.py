@@ -91,11 +91,8 @@ class Watch:
         """Return a source for the key, or for each prefix."""
         prefixes = _outermost(self.prefixes) if self.key is None else [b""]
         # A command that --from can't resume must get past a gap in the history. That takes a scan at the
-        # start, to compare with. It isn't reported, unless keys may have changed while the watch was waiting.
+        # start, to compare with, which only --initial reports.
         scans = self.initial or (for_command and not self.is_resumable and self.start is None)
-        hides_scan = (
-            scans and not self.initial and prefixes and await _responds(client, self.key or prefixes[0])
-        )
         sources = []
         for prefix in prefixes:
             reader = WatchReader(
@@ -104,7 +101,7 @@ class Watch:
             outlasts_outages = for_command or not self.is_resumable
             batches = reader.read_through_outages(warn) if outlasts_outages else reader.read()
             await stack.enter_async_context(aclosing(batches))
-            while hides_scan and (await anext(batches)).more:
+            while scans and not self.initial and (await anext(batches)).more:
                 pass
             sources.append(_key_events(batches))
         return sources
@@ -117,16 +114,6 @@ def _outermost(prefixes: Sequence[bytes]) -> list[bytes]:
         if not prefix.startswith(tuple(kept)):
             kept.append(prefix)
     return kept
-
-
-async def _responds(client: Client, prefix: bytes) -> bool:
-    """Return True if the cluster answers a read promptly."""
-    try:
-        async with asyncio.timeout(limits.WATCH_START_MS / 1_000):
-            await client.kv_scan(prefix, limit=1, keys_only=True)
-    except (TimeoutError, ClientUnavailable):
-        return False
-    return True
 
 
 async def _key_events(batches: AsyncGenerator[Batch, None]) -> AsyncGenerator[Event, None]:
