@@ -81,7 +81,7 @@ class Machine:
                 os.chown(directory, owner, account.pw_gid)
 
     def share_environment_file(self) -> None:
-        """Let the node read the file, to reload its secrets. A copy that root has put back is root's alone."""
+        """Let the node read the file, to reload its secrets. A copy put back by root is root's alone."""
         if self.environment_file.exists():
             self._let_service_read(self.environment_file)
 
