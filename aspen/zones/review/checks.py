@@ -31,6 +31,7 @@ RECORD_CHECKS: Final[tuple[Check, ...]] = (
     variants.check_child_zones,
     delegations.check_hidden_delegations,
     aliases.check_private_targets,
+    origins.check_records_below_origins,
 )
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
+from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.placeholder import has_addresses
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
@@ -17,6 +17,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, read_aliases
 from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.review.subject import Subject
+from aspen.zones.signing.placement import delegates, parent_records
 
 _MISSING_TARGET: Final = ("no-address", "missing-dot")
 
@@ -26,6 +27,25 @@ def check_generated_names(subject: Subject) -> Iterator[ZoneFinding | None]:
     if not zone.view and zone.apex in subject.origins and not subject.audience.is_public:
         yield from _check_other_origins(subject)
         yield from _check_service_aliases(subject)
+
+
+def check_records_below_origins(subject: Subject) -> Iterator[ZoneFinding | None]:
+    """Report the names for which an origin without a zone answers, although it lies in this zone."""
+    zone = subject.zone
+    for origin in () if zone.view else subject.origins:
+        if origin == zone.apex or relative_to(origin, zone.apex) is None or subject.zones.has(origin):
+            continue
+        if subject.names is None:
+            owners: Iterable[bytes] = (owner for owner, _node in parent_records(zone, origin))
+        else:
+            below = (name for name in sorted(subject.names) if relative_to(name, origin) is not None)
+            owners = (name for name in below if zone.node(name) and not delegates(zone, name))
+        reason = (
+            f"the pkarr origin {name_to_text(origin)} answers for this name, so these records are never "
+            f"served: move them to a zone named {name_to_text(origin)}"
+        )
+        for owner in owners:
+            yield ZoneFinding("warning", name_to_text(owner), "", "below-origin", reason)
 
 
 def without_generated_targets(

@@ -58,7 +58,7 @@ from aspen.zones.aliases.reader import TYPE as ALIAS
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.ptr import Addresses, served_addresses
 from aspen.zones.draft.staging import Upload
-from aspen.zones.review.origins import without_generated_targets
+from aspen.zones.review.origins import check_records_below_origins, without_generated_targets
 from aspen.zones.review.subject import Subject
 from aspen.zones.review.variants import check_layers
 from aspen.zones.routes.callers import reader_for, user_for
@@ -276,8 +276,12 @@ async def _report_warnings(report: DryRun, before: LmdbZone, subject: Subject, a
     }
     report.warnings += await aliases.findings(after, affected_aliases)
     findings = check_change(before, after, names, is_signed=bool(after.signatures_id), may_scan=may_scan)
-    findings = without_generated_targets(aliases.served(), after, findings)
-    async for batch in Pace().batches(chain(findings, check_layers(subject)), limits.ZONE_CHECK_NAMES):
+    served = aliases.served()
+    findings = without_generated_targets(served, after, findings)
+    hidden = check_records_below_origins(subject._replace(origins=served.origins if served else ()))
+    async for batch in Pace().batches(
+        chain(findings, hidden, check_layers(subject)), limits.ZONE_CHECK_NAMES
+    ):
         report.warnings += filter(None, batch)
         if len(report.warnings) >= limits.ZONE_CHECK_FINDINGS:
             report.more_warnings = True

@@ -137,3 +137,15 @@ async def test_address_is_parsed_as_its_name_in_the_zone(zone_node):
     ):
         body = {"zone": zone, "records": [{"name": address, "type": "PTR", "data": "a.example"}]}
         assert (await zone_node.send("POST", "/v1/parse", body)).json["records"][0]["name"] == name
+
+
+async def test_records_that_an_origin_hides_are_reported(tmp_path):
+    async with quiet_node(tmp_path, dns={"origins": ["dns.example.com"]}) as node:
+        await create_zone(node)
+        changes = [op("set", name, "A", "192.0.2.1") for name in ("dns", "a.dns", "dns2")]
+        foreseen = await warnings(node, *changes)
+        await change_records(node, *changes)
+        found = (await node.get_json(f"{ZONE}/check"))["findings"]
+        for findings in (foreseen, found):
+            hidden = {finding["name"] for finding in findings if finding["rule"] == "below-origin"}
+            assert hidden == {"dns.example.com.", "a.dns.example.com."}
