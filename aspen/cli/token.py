@@ -73,7 +73,10 @@ def create(
     token = f"{name}.SECRET" if secret_stdin else created["token"]
     nodes.show(created, f"created {name}: the token is {token}" if secret_stdin else token)
     if "relay" in (*created["read"], *created["write"]):
-        nodes.note(f"Give clients the relay URL https://NAME/pkarr/{token}, where NAME is the relay's host.")
+        # Standard error often goes to a log, so the note doesn't repeat the token.
+        nodes.note(
+            "Give clients the relay URL https://NAME/pkarr/TOKEN, with the relay's host and this token."
+        )
 
 
 @app.command("set", example="aspen token set deploy --write zone:example.com --write zone:example.net")
