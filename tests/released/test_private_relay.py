@@ -8,6 +8,7 @@ from tests.support.releases import PREVIOUS_RELEASE
 WRITES = [
     ("PUT", "/v1/tokens/fleet", {"write": ["relay"]}),
     ("PATCH", "/v1/config", {"set": {"open_reading": False}}),
+    ("PATCH", "/v1/config", {"set": {"acme_profile": "shortlived"}}),
 ]
 
 
@@ -18,8 +19,8 @@ def test_private_relay_waits_for_the_last_member(tmp_path):
     new, old = cluster.nodes
     old.tree = PREVIOUS_RELEASE.tree()
     with started(cluster):
-        assert [new.request(*write).json["error"] for write in WRITES] == 2 * ["level_too_low"]
+        assert [new.request(*write).json["error"] for write in WRITES] == 3 * ["level_too_low"]
         old.stop()
         old.tree = None
         cluster.restore()
-        assert [new.request(*write).status for write in WRITES] == [201, 200]
+        assert [new.request(*write).status for write in WRITES] == [201, 200, 200]
