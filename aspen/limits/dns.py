@@ -39,9 +39,8 @@ DNS_PADDING_BLOCK_BYTES: Final = 468
 DNS_NEGATIVE_TTL_S: Final = 3
 # The TTL of the records that are synthesized for cluster members. iroh uses the same value.
 DNS_MEMBERS_TTL_S: Final = 30
-# The TTL of the names that follow the ready members, and how long a member must be ready to return to them.
+# The TTL of the names that follow the ready members.
 DNS_READY_TTL_S: Final = 10
-DNS_READY_RETURN_MS: Final = 10_000
 # The TTL of TXT records that expose the key-value store.
 DNS_KV_TTL_S: Final = 5
 # Larger values in the key-value store are not exposed in DNS.

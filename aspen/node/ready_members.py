@@ -8,13 +8,12 @@ each of them lists only members that are ready.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 import lmdb
 from msgspec.structs import replace
 
-from aspen import limits
 from aspen.cluster.currency import Currency
 from aspen.cluster.level import Process, member_process
 from aspen.dns.answer.cluster_records import PublishedNode
@@ -25,31 +24,11 @@ from aspen.node.currency import NodeCurrency
 from aspen.node.network import Network
 
 
-class Damping:
-    """Keeps a member that has failed out of the names until it has been ready for a while."""
-
-    def __init__(self) -> None:
-        self._returns_at_ms: dict[int, int] = {}
-        """For each member that has ever been ready, the time from which it may be listed."""
-
-    def select(self, ready: Mapping[int, bool], now_ms: int) -> set[int]:
-        """Take the readiness of all members by node ID, and return the IDs of those to list."""
-        known = self._returns_at_ms
-        self._returns_at_ms = {
-            node_id: known.get(node_id, now_ms) if is_ready else now_ms + limits.DNS_READY_RETURN_MS
-            for node_id, is_ready in ready.items()
-            if is_ready or node_id in known
-        }
-        steady = {node_id for node_id, at_ms in self._returns_at_ms.items() if at_ms <= now_ms}
-        return steady or {node_id for node_id, is_ready in ready.items() if is_ready}
-
-
 class ReadyMembers:
     def __init__(self, node: NodeBase, network: Network, currency: NodeCurrency) -> None:
         self._node = node
         self._network = network
         self._currency = currency
-        self._damping = Damping()
         self._processes: dict[int, Process] = {}
         self._read_at: object = None
 
@@ -60,25 +39,19 @@ class ReadyMembers:
         described = [(member, self._processes.get(member.node_id) or Process()) for member in members]
         currency = self._currency.of_members()
         running = self._network.reachable_nodes()
-        ready = {
-            # The incarnation shows that the process which has published its listeners is still running.
-            member.node_id: currency.get(member.node_id) is Currency.CURRENT
-            and (member.public_key, process.incarnation) in running
-            and bool(process.web_hosts)
-            for member, process in described
-        }
-        listed = self._damping.select(ready, self._node.clock.monotonic_ms())
         names = self._node.config.dns_server.acme_names
         served = {name for _, process in described for name in process.https_names}
         for member, process in described:
             # A name for which no member listens yet belongs to all of them, so that it is never empty.
             own_names = (name for name in names if name in process.https_names or name not in served)
+            # The incarnation shows that the process which has published its listeners is still running.
+            is_listening = bool(process.web_hosts) and (member.public_key, process.incarnation) in running
             yield replace(
                 member,
                 dns_hosts=process.dns_hosts,
                 web_hosts=process.web_hosts or tuple(host for host, _port in member.addresses),
                 web_names=tuple(map(name_from_text, own_names)),
-                is_ready=member.node_id in listed,
+                is_ready=is_listening and currency.get(member.node_id) is Currency.CURRENT,
             )
 
     def _read_processes(self) -> None:

@@ -144,15 +144,20 @@ class MemberRecords:
             (node.public_key, _iroh_block(node)) for node in self._visible if any(node.socket_addresses)
         )
         self._names = {}
-        self._origin_addresses = _relay_node(self._visible, allows_local=True)
+        self._origin_addresses = _relay_node(self._visible, allows_local=self._is_local)
         relay_names = {name for node in sorted_nodes for name in node.web_names}
         self._relays = {name: self._relay_addresses(name) for name in relay_names}
         return True
 
+    @property
+    def _is_local(self) -> bool:
+        """Whether no listener can be reached from another machine, so that no client comes from there."""
+        return not any(_routable(_parse_hosts(node.hosts)) for node in self.nodes)
+
     def _relay_addresses(self, name: bytes) -> Node:
         visible = [node for node in self._visible if name in node.web_names]
         complete = [node for node in self.nodes if name in node.web_names]
-        return _relay_node(visible, allows_local=True) or _relay_node(complete, allows_local=False)
+        return _relay_node(visible, allows_local=self._is_local) or _relay_node(complete, allows_local=False)
 
     def names(self, origin: bytes) -> Mapping[bytes, Node]:
         """Return the synthesized names under an origin. The relay's get their records from `addresses_at`."""
