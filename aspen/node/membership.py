@@ -36,7 +36,7 @@ def _https_address(config: ClusterBootstrapConfig, listeners: Sequence[Address])
     host, port = advertised_address(listeners)
     https = config.dns_server.https_config
     names = () if https is None else https.domains
-    return next((public for public, _ in config.advertised_addresses(port) if public in names), host), port
+    return next((public for public in config.advertised_hosts if public in names), host), port
 
 
 class Membership(Part):

@@ -11,7 +11,6 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
 
 from aspen import limits
 from aspen.base.networks import PRIVATE_NETWORKS
@@ -21,9 +20,6 @@ from aspen.errors import TicketError
 from aspen.identity import Address
 from aspen.net.local_addresses import has_only_ipv6, is_local_address, reachable_addresses, usable_addresses
 from aspen.net.udp import host_and_port, look_up
-
-_ANY_PORT: Final = 1
-"""A valid default port, for a caller that needs only the hosts."""
 
 
 def offered_addresses(config: ClusterBootstrapConfig, bound: Address) -> tuple[Address, ...]:
@@ -42,7 +38,7 @@ def client_hosts(config: ClusterBootstrapConfig, bound_hosts: Sequence[str]) -> 
     An entry of `advertise_addr` that the machine doesn't have belongs to a NAT. It stands in for the private
     address on which the node receives cluster traffic.
     """
-    advertised = [host for host, _port in config.advertised_addresses(_ANY_PORT) if is_address(host)]
+    advertised = list(filter(is_address, config.advertised_hosts))
     forwarded = [host for host in advertised if not is_local_address(host)]
     cluster_hosts = [host for host in advertised if host not in forwarded] or _main_hosts(config.quic_host)
     hosts: list[str] = []

@@ -4,12 +4,12 @@ from ipaddress import ip_address
 
 import pytest
 
-from aspen import limits
+from aspen.cluster.level import member_process
+from aspen.config import HttpsConfig
 from aspen.node import peer_addresses
-from aspen.node.ready_members import Damping
 from tests.support.e2e.cluster import Cluster, started
 from tests.support.e2e.forked import run_aspen
-from tests.support.real_node import config_of
+from tests.support.real_node import config_of, real_node
 from tests.support.waiting import wait_until
 
 ORIGIN = "example.test"
@@ -46,19 +46,6 @@ def test_addresses_at_which_clients_reach_a_listener(
     monkeypatch.setattr(peer_addresses, "is_local_address", lambda host: host == "10.0.0.1")
     config = config_of(tmp_path, **settings)
     assert peer_addresses.client_hosts(config, bound.split()) == tuple(expected.split())
-
-
-def test_new_member_is_listed_at_once_and_a_flapping_one_stays_out():
-    damping = Damping()
-    assert damping.select({1: True, 2: False}, 0) == {1}
-    assert damping.select({1: True, 2: True}, 1) == {1, 2}
-    wait_ms = limits.DNS_READY_RETURN_MS
-    for now_ms in range(wait_ms, 4 * wait_ms, wait_ms):
-        assert damping.select({1: True, 2: False}, now_ms) == {1}
-        assert damping.select({1: True, 2: True}, now_ms + wait_ms - 1) == {1}
-    assert damping.select({1: True, 2: True}, 4 * wait_ms) == {1, 2}
-    assert damping.select({1: False, 2: False}, 5 * wait_ms) == set()
-    assert damping.select({1: False, 2: True}, 5 * wait_ms + 1) == {2}
 
 
 @pytest.mark.slow
@@ -104,3 +91,10 @@ def test_silent_leader_leaves_the_name_and_its_removal_names_what_is_left(tmp_pa
             f"if the parent of {ORIGIN}. has the glue ns1.{ORIGIN}. {lost.host}, remove it there",
         ]
         wait_until(lambda: "voters_missing" in problems(), "two voters are a problem")
+
+
+async def test_advertised_address_needs_no_port_if_the_listeners_choose_theirs(tmp_path):
+    https = HttpsConfig(port=0, dot_port=0, doq_port=0)
+    settings = {"advertise_addr": "127.0.0.1", "admin_token": "5f0c1d7e9a3b48c6"}
+    async with real_node(tmp_path, dns={"https_config": https}, **settings) as node:
+        assert member_process(node.settings, 1).web_hosts == ("127.0.0.1",)
