@@ -19,13 +19,14 @@ from typing import Final
 import lmdb
 import structlog
 from cryptography import x509
+from msgspec.structs import replace
 from prometheus_client.metrics_core import Metric
 
 from aspen import limits
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.level import Process, member_process
 from aspen.cluster.member_configs import describe_unequal
-from aspen.config import HttpsConfig, format_address
+from aspen.config import HttpsConfig, format_address, is_loopback
 from aspen.config.sections import STANDARD_HTTPS_PORT
 from aspen.errors import CertificateError, StorageError
 from aspen.http.acme_challenge import add_acme_challenge
@@ -188,16 +189,16 @@ class Acme(Part):
             self._workers.use_offer(offer)
 
     def _publish(self) -> None:
-        names = self._acme_names
         https = self._https()
-        is_open = self._port.is_open
-        self._replication.update_process(
-            certificate=requested_certificate(https),
-            https_names=names if is_open else (),
-            https=HttpsSettings(
-                is_open, names, https.acme_directory, https.acme_profile, https.acme_challenge
-            ),
+        settings = HttpsSettings(
+            self._port.is_open,
+            self._acme_names,
+            https.acme_directory,
+            https.acme_profile,
+            https.acme_challenge,
         )
+        process = replace(self._replication.process, certificate=requested_certificate(https), https=settings)
+        self._replication.publish(process)
 
     def _issued(self) -> Bundle | None:
         """Return the cluster's certificate. One that can't be read is replaced by the next order."""
@@ -287,17 +288,18 @@ class Acme(Part):
 
     def checks(self) -> Iterator[Check]:
         validity = check_certificate(self._first_to_expire(), self.node.now_s())
-        problems = list(self._order_problems())
+        failures = list(self._order_failures())
+        problems = [*self._missing_certificate(), *failures]
         if not problems:
             yield validity
             return
         is_expired = validity.status is HealthState.UNHEALTHY
         status = HealthState.UNHEALTHY if is_expired else HealthState.DEGRADED
         reason = "; ".join(filter(None, [validity.reason, *problems]))
-        acme = Observation(codes.ACME_FAILING, "; ".join(problems))
+        acme = Observation(codes.ACME_FAILING if failures else codes.CERTIFICATE_PENDING, "; ".join(problems))
         yield Check(validity.name, status, reason, problems=(*validity.problems, acme))
 
-    def _order_problems(self) -> Iterator[str]:
+    def _missing_certificate(self) -> Iterator[str]:
         if not self._wanted_names():
             return
         if self._issued() is None:
@@ -305,8 +307,10 @@ class Acme(Part):
             yield f"the certificate is {kind} until the CA issues one"
         elif uncovered := self._uncovered_names():
             yield f"the certificate doesn't cover {', '.join(uncovered)}"
+
+    def _order_failures(self) -> Iterator[str]:
         yield from self._findings().obstacles
-        if self._task.last_order_failed:
+        if self._wanted_names() and self._task.last_order_failed:
             yield "the last ACME order failed: search the leader's log for `acme_order_failed`"
 
     async def other_problems(self) -> list[Observation]:
@@ -328,12 +332,8 @@ class Acme(Part):
             for node_id, process in processes.items()
             if process.certificate_pem or node_id in voters
         }
-        differences = list(describe_unequal(values))
-        too_old = [labels[node_id] for node_id, process in processes.items() if process.https is None]
-        if too_old and self._acme_names:
-            differences.append(f"acme_domains needs a newer version of Aspen on {', '.join(too_old)}")
-        if differences:
-            problems.append(Observation(codes.HTTPS_DIFFERS, "; ".join(differences)))
+        if differences := "; ".join(describe_unequal(values)):
+            problems.append(Observation(codes.HTTPS_DIFFERS, differences))
         return problems
 
     def _findings(self) -> Conditions:
@@ -345,9 +345,16 @@ class Acme(Part):
             details = f"the parent zone needs {', '.join(f'`{record}`' for record in records)}"
             yield Observation(codes.DELEGATION_MISSING, details)
 
+    def _is_confined_to_loopback(self) -> bool:
+        """Return True if other machines reach the node's DNS, but not its HTTPS."""
+        config = self.node.config
+        return all(map(is_loopback, config.https_hosts)) and not all(map(is_loopback, config.dns_hosts))
+
     def _own_faults(self) -> Iterator[str]:
         if self._acme_names and self._tls.certificates is None:
             yield "it has no HTTPS: add [dns_server.https_config] to its configuration, and restart it"
+        elif self._acme_names and self._is_confined_to_loopback():
+            yield "its HTTPS is only on loopback: set `host` in [dns_server.https_config], and restart it"
         if self._port.error:
             yield self._port.error
         if not self._requests() or self.node.node_id not in self.node.consensus.roster.conf_state.voters:

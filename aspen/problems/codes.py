@@ -303,6 +303,15 @@ CERTIFICATE_EXPIRING: Final = _define(
     "Renew the certificate. If `aspen setup` created it, run that again. With ACME, search the leader's log "
     "for `acme_order_failed`.",
 )
+CERTIFICATE_PENDING: Final = _define(
+    "certificate_pending",
+    "warning",
+    "cluster",
+    "The cluster is waiting for its certificate",
+    "The leader is checking the names in DNS, or ordering the certificate. Ask again in a minute: if "
+    "something is in the way, another problem replaces this one.",
+    needs_leader=True,
+)
 ACME_FAILING: Final = _define(
     "acme_failing",
     "warning",
@@ -331,7 +340,7 @@ HTTPS_DIFFERS: Final = _define(
     "cluster",
     "The members' HTTPS settings differ",
     "Run `aspen config set acme_domains NAME` to give all members one certificate on port 443. Remove the "
-    "local values that `aspen config list` shows, and upgrade older members.",
+    "local values that `aspen config list` shows.",
     needs_leader=True,
 )
 RESOLVERS_DOWN: Final = _define(

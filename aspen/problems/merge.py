@@ -23,6 +23,7 @@ _CAUSES: Final = {
     codes.FAILOVER_DELAYED.name: (*_DISK_FAULTS, codes.MEMBER_BEHIND, codes.MEMBER_REMOVED),
     codes.MEMBER_UNREACHABLE.name: (codes.MEMBER_LINK_DOWN,),
     codes.WRITER_FAILED.name: _DISK_FAULTS,
+    codes.CERTIFICATE_PENDING.name: (codes.ACME_FAILING, codes.DELEGATION_MISSING),
     codes.ACME_FAILING.name: (codes.DELEGATION_MISSING,),
     codes.NO_LEADER.name: (codes.NO_QUORUM,),
     codes.SERVICE_DEGRADED.name: (codes.SERVICE_DOWN,),

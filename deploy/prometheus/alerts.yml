@@ -27,7 +27,7 @@ groups:
               unless (aspen_problem{code="dns_worker_failing"} and on () ALERTS{alertname="AspenWorkerRestarts"})
               unless (aspen_problem{code=~"clock_skewed|clocks_disagree"} and on () ALERTS{alertname="AspenClockWrong"})
               unless (aspen_problem{code="certificate_expiring"} and on () ALERTS{alertname="AspenCertificateExpires"})
-              unless (aspen_problem{code="acme_failing"} and on () ALERTS{alertname=~"AspenAcmeOrderFails|AspenCertificateLacksNames"})
+              unless (aspen_problem{code=~"acme_failing|certificate_pending"} and on () ALERTS{alertname=~"AspenAcmeOrderFails|AspenCertificateLacksNames"})
               unless (aspen_problem{code="resolvers_down"} and on () ALERTS{alertname="AspenAllResolversDown"})
               unless (aspen_problem{code="resolver_failing"} and on () ALERTS{alertname="AspenResolverDown"})
               unless (aspen_problem{code="dht_slow"} and on () ALERTS{alertname="AspenDhtRepublishLate"})

@@ -107,6 +107,16 @@ def _certificate(days_left):
     return _reading(acme.check_certificate, bundle, 0)
 
 
+def _without_certificate(*failures):
+    part = Fake(
+        _first_to_expire=lambda: None,
+        node=Fake(now_s=time.time),
+        _missing_certificate=lambda: ["the certificate is self-signed"],
+        _order_failures=lambda: failures,
+    )
+    return _reading(acme.Acme.checks, part)
+
+
 def _acme_of(scene):
     return next(part for part in scene.victim.parts.all if isinstance(part, acme.Acme))
 
@@ -250,11 +260,6 @@ def _other_origin(scene):
 _LEADERLESS = Fake(
     removed=False, roster=Fake(members=[1]), driver=Fake(leader_id=0, leaders=Fake(without_ms=0))
 )
-_ACME = Fake(
-    _first_to_expire=lambda: None,
-    node=Fake(now_s=time.time),
-    _order_problems=lambda: ["the last order failed"],
-)
 _UNDELEGATED = Conditions(
     addresses=(NameAddresses("a.test", frozenset({"192.0.2.1"}), None, None, ("a.test. NS ns1.a.test.",)),)
 )
@@ -299,7 +304,8 @@ CAUSES = {
     "clocks_disagree": _reading(clock.check_clock, 0, 60_000),
     "certificate_expired": _certificate(-1),
     "certificate_expiring": _certificate(1),
-    "acme_failing": _reading(acme.Acme.checks, _ACME),
+    "certificate_pending": _without_certificate(),
+    "acme_failing": _without_certificate("the last order failed"),
     "delegation_missing": lambda scene: patch.object(_acme_of(scene), "_findings", lambda: _UNDELEGATED),
     "https_incomplete": lambda scene: patch.object(_acme_of(scene)._port, "error", "the port is in use"),
     "https_differs": _https_differs,

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from aspen.cluster.config_changes import change_config
-from aspen.cluster.level import Process
+from aspen.cluster.level import Process, member_process
 from aspen.cluster.member_configs import describe_unequal
 from aspen.config import HttpsConfig
 from aspen.errors import InputError
@@ -144,6 +144,14 @@ async def test_what_a_member_lacks_is_reported(tmp_path, port, monkeypatch):
     assert "install aspen-dns[acme]" in details
 
 
+async def test_https_on_loopback_is_reported_if_dns_is_not(tmp_path, port, monkeypatch):
+    async with node_with(tmp_path) as node:
+        await configure(node, "set", "acme_domains", NAME)
+        assert "https_incomplete" not in await problems(node)
+        monkeypatch.setattr(node.config.dns_server, "host", "192.0.2.1")
+        assert "only on loopback" in (await problems(node))["https_incomplete"]
+
+
 async def test_the_settings_of_the_ca_are_shared(tmp_path):
     async with node_with(tmp_path) as node:
         await configure(node, "set", "acme_profile", "shortlived")
@@ -169,6 +177,13 @@ async def test_refused_values(name, value, reason):
     cluster = Cluster()
     with pytest.raises(InputError, match=reason):
         await change_config(cluster, cluster.settings, ConfigChange(set={name: value}), bool, None)
+
+
+async def test_a_member_compares_its_own_certificate_as_the_others_see_it(tmp_path):
+    async with node_with(tmp_path) as node:
+        part = next(part for part in node.parts.all if isinstance(part, acme.Acme))
+        assert part._processes()[1] == member_process(node.settings, 1)
+        assert acme._certificate_kind(part._processes()[1]) == "self-signed"
 
 
 def member(*, has_443=False, acme_domains=(), request=None, name="192.0.2.1") -> Process:

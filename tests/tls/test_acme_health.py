@@ -42,10 +42,17 @@ async def test_failed_order_shows_in_health_and_metrics(tmp_path, absent_ca):
         await eventually(lambda: "order failed" in certificate_check(node).reason)
         assert certificate_check(node).status == "degraded"
         assert "self-signed" in certificate_check(node).reason
+        assert certificate_check(node).result().codes == ("acme_failing",)
         async with aiohttp.request("GET", f"{url_of(node)}/metrics") as response:
             lines = (await response.text()).splitlines()
     for name in ("orders_total", "order_failures_total", "last_order_failed", "uncovered_names"):
         assert f"aspen_acme_{name} 1.0" in lines
+
+
+async def test_nothing_is_failing_while_the_leader_looks_at_the_names(tmp_path, absent_ca, monkeypatch):
+    monkeypatch.setattr("aspen.node.acme.NameInspector.addresses", lambda *_: asyncio.Event().wait())
+    async with node_for(tmp_path, absent_ca, "a.example") as node:
+        assert certificate_check(node).result().codes == ("certificate_pending",)
 
 
 async def test_uncovered_name_degrades_health(tmp_path, absent_ca):
