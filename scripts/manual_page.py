@@ -40,6 +40,8 @@ FILES: Final = {
     "/etc/aspen/aspen.toml": "The settings of aspen.service.",
     "/etc/aspen/aspen.env": "The secrets of aspen.service.",
     "/var/lib/aspen": "The data directory of aspen.service.",
+    "/etc/aspen-register.d": "The definitions that aspen-register.service registers.",
+    "/etc/aspen/register.env": "The address and the token of aspen-register.service.",
 }
 
 ROFF_ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", '"': r"\(dq", "~": r"\(ti", "^": r"\(ha"}

@@ -54,7 +54,6 @@ _LEFT_OUT_OF_CHECK: Final = (
     "notes",
     "token",
     "status",
-    "shell",
     "output_max_size",
     "deregister_critical_service_after",
 )
@@ -68,13 +67,13 @@ _OTHER_CHECKS: Final = {
     "alias_node": "an alias check",
     "os_service": "an OS service check",
     "tcp_use_tls": "a TCP check with TLS",
+    "script": "a script check of Consul 1.0",
 }
-_CHECK_KINDS: Final = ("http", "tcp", "args", "script_args", "script", *_OTHER_CHECKS)
+_CHECK_KINDS: Final = ("http", "tcp", "args", "script_args", *_OTHER_CHECKS)
 
-_HCL_CHECK: Final = re.compile(r'^"?checks?\b|\bservice_?id\b', re.MULTILINE | re.IGNORECASE)
-"""Finds a check that stands outside a service's definition, so that it may belong to another file's."""
+_HCL_CHECK: Final = re.compile(r'^"?checks?\b|\b(service_?id|only_passing)\b', re.MULTILINE | re.IGNORECASE)
+"""Finds what may decide about another file's services: a check outside a definition, or `only_passing`."""
 _HTTP_TOKEN: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
-_SHORT_UNITS: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ns|us|µs)")
 
 Key = tuple[str, str]
 """The name of a service, and the ID of an instance."""
@@ -134,9 +133,7 @@ class _Fields:
         return [_Fields(item, f"a {singular}") for item in items if item != {}]
 
     def duration_ms(self, name: str) -> float:
-        """Read one of Go's durations. In the HTTP API, a number counts nanoseconds."""
-        value: Any = self.get(name, str | float, 0.0)
-        text = _SHORT_UNITS.sub(_to_milliseconds, value if isinstance(value, str) else f"{value:f}ns")
+        text = self.text(name) or "0"
         try:
             if text[-1].isalpha() or text == "0":
                 return parse_duration(text, "ms")
@@ -157,10 +154,6 @@ class _Fields:
 
 def _fold(name: str) -> str:
     return name.lower().replace("_", "")
-
-
-def _to_milliseconds(match: re.Match[str]) -> str:
-    return f"{float(match[1]) / (1e6 if match[2] == 'ns' else 1e3):f}ms"
 
 
 def read_definitions(
@@ -202,9 +195,9 @@ class _Agent:
     def read(self, file: Path) -> None:
         text = read_text(file, limits.CHECK_FILE_BYTES)
         if file.suffix == ".hcl":
-            refusal = f"{file}: refused, because it is HCL: write its services and checks as JSON"
+            refusal = f"{file}: refused, because it is HCL: write it as JSON"
             if _HCL_CHECK.search(text):
-                raise InputError(f"{refusal}, since other files' services may depend on its checks")
+                raise InputError(f"{refusal}, since other files' services may depend on it")
             self.result.warnings.append(refusal)
             return
         try:
@@ -336,7 +329,6 @@ def _build_check(check: _Fields, *, only_passing: bool) -> ConsulCheck:
         ("http", check.text("http")),
         ("tcp", check.text("tcp") and f"tcp://{re.sub('^:', 'localhost:', check.text('tcp'))}"),
         ("command", f"exec {shlex.join(arguments)}" if arguments else ""),
-        ("command", check.text("script")),
     ]
     given = [(kind, text) for kind, text in forms if text]
     if len(given) != 1:
@@ -352,10 +344,10 @@ def _build_check(check: _Fields, *, only_passing: bool) -> ConsulCheck:
     timeout_ms = max(check.duration_ms("timeout"), 0)
     failures = check.get("failures_before_critical", _Count, 1)
     failures_before_warning = check.get("failures_before_warning", _Count, failures)
-    check.text("service_id")
+    check.text("service_id")  # It has already chosen the service.
     names = [check.text(name) for name in ("name", "id", "check_id")]
     if kind == "command":  # Its arguments may be secret, but every reader of the service sees the name.
-        names.append(arguments[0] if arguments else "script")
+        names.append(arguments[0])
     return ConsulCheck(
         text,
         timeout_ms=timeout_ms or (_SCRIPT_TIMEOUT_MS if kind == "command" else _NETWORK_TIMEOUT_MS),

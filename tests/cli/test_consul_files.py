@@ -38,10 +38,10 @@ def web(**fields: object) -> dict[str, object]:
         [{"services": [{"name": "web", "port": "80", "tags": ["blue"], "checks": [TCP], "address": ""}]}],
         [{"checks": [TCP | {"service_id": "web"}]}, web(port=80, tags=["blue"])],
         [web(port=80, tags=["blue"]), {"check": TCP}],
-        [{"Name": "web", "Port": 80, "Tags": ["blue"], "Check": {"TCP": ":80", "Interval": 10**10}}],
+        [{"Name": "web", "Port": 80, "Tags": ["blue"], "Check": {"TCP": ":80", "Interval": "10s"}}],
         [
             web(port=80, tags=["blue"], meta=None),
-            {"ServiceID": "web", "TCP": ":80", "Interval": "9s1000000us"},
+            {"ServiceID": "web", "TCP": ":80", "Interval": "9s1000ms"},
         ],
     ],
 )
@@ -83,7 +83,7 @@ def test_what_is_left_out_is_named(read):
     assert (instance.weight, check.failures, check.successes) == (7, 3, 2)
     assert [warning.split("/")[-1] for warning in result.warnings] == [
         "2.json: left out the agent's settings datacenter, encrypt",
-        "text.hcl: refused, because it is HCL: write its services and checks as JSON",
+        "text.hcl: refused, because it is HCL: write it as JSON",
         "1.json: web: left out weights.warning, check.notes, meta, token, connect",
     ]
 
@@ -94,6 +94,7 @@ def test_what_is_left_out_is_named(read):
         ({"checks": [TCP, {"ttl": "30s"}]}, "a TTL check"),
         ({"check": {"grpc": "localhost:1", "interval": "1s"}}, "a gRPC check"),
         ({"check": {"DockerContainerID": "a", "args": ["true"], "interval": "1s"}}, "a Docker check"),
+        ({"check": {"script": "true", "interval": "1s"}}, "Consul 1.0"),
         ({"check": {"alias_service": "db"}}, "an alias check"),
         ({"check": TCP | {"tcp_use_tls": True}}, "with TLS"),
         ({"check": TCP | {"tls_server_name": "a"}}, "nothing like tls_server_name"),
@@ -131,6 +132,7 @@ def test_a_check_of_the_node_that_cannot_run_refuses_all_services(read):
         ("json", '{"service": {"port": 80}}', "no name"),
         ("json", '{"check": {"service_id": "wbe", "ttl": "1s"}}', "which no service has"),
         ("hcl", 'check {\n  ttl = "1s"\n}', "it is HCL"),
+        ("hcl", "dns_config {\n  only_passing = true\n}", "it is HCL"),
     ],
 )
 def test_a_file_that_may_affect_any_service_stops_everything(read, suffix, text, reason):

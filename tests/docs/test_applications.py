@@ -71,8 +71,7 @@ def test_keys_are_denied(request, site):
 
 
 def test_instance_is_registered_and_drained(request, site):
-    """The unit's command runs without systemd."""
-    set_view, unit, check, maintenance = blocks_for(request)["how-to/services.md"]
+    set_view, register, check, maintenance = blocks_for(request)["how-to/services.md"]
     site.node.run(set_view)
     listing, lookup = check.splitlines()
     drain, undrain = maintenance.splitlines()
@@ -81,7 +80,7 @@ def test_instance_is_registered_and_drained(request, site):
     client.host.set_hosts({"web": client.host.address})  # the web server looks up its own name
     client.start(f"{PYTHON} -m http.server --bind {client.host.address} 80", "Serving HTTP")
 
-    client.start(re.search("ExecStart=(.*)", unit)[1], "registered", ASPEN_TOKEN=token)
+    client.start(register.strip(), "registered", ASPEN_TOKEN=token)
     wait_until(lambda: client.run(lookup) == "192.0.2.4\n", "the instance is in DNS", 30)
     assert "web-1" in client.run(listing, ASPEN_TOKEN=token)
 

@@ -132,11 +132,10 @@ def wait_consistent(node: Machine) -> None:
     wait_until(lambda: node.run(*check).returncode == 0, "all nodes have the same state", 200, 0.2)
 
 
-def register_service(client: Machine, token: str, write_variables: str) -> None:
+def register_service(client: Machine, token: str, write_variables: str, define: str) -> None:
     client.block("systemd-run python3 -m http.server --directory /tmp 80")
     client.block(fill_placeholders(write_variables, web_token=token))
-    client.write("/etc/systemd/system/register-web.service", block_with("services.md", "ExecStart"))
-    client.systemctl("enable --now register-web.service")
+    client.block(define)
     look_up = f"dig @{NODES[1]} web.service.aspen.example.com +short"
     wait_until(lambda: client.block(look_up) == CLIENT, "the service is in DNS", 60, 0.2)
 

@@ -16,6 +16,7 @@ CHECKS = [
     {"http": "http://127.0.0.1:8080/healthz", "interval": "5s"},
     {"tcp": "127.0.0.1:8080", "interval": "5s"},
     {"args": ["test", "!", "-r", "/etc/aspen/aspen.env"], "interval": "5s"},
+    {"args": ["systemctl", "is-active", "aspen.service"], "interval": "5s"},
 ]
 
 
@@ -40,6 +41,8 @@ def test_one_process_keeps_twenty_instances(tmp_path):
         machine.write("/etc/aspen/aspen.env", "ASPEN_COOKIE=7d1f0e6b2c9a48d5b3e0f1a2c3d4e5f6\n")
         machine.write("/etc/aspen/aspen.toml", 'node_id = 1\ninit = true\nhost = "127.0.0.1"\n')
         machine.systemctl("start aspen.service")
+        token = machine.block("aspen token create web --write keys:aspen/services/web/")
+        machine.write("/etc/aspen/register.env", f"ASPEN_TOKEN={token}\n")
         define(INSTANCES)
         machine.systemctl(f"enable --now {UNIT}")
         wait_until(lambda: len(served()) == INSTANCES, "all instances are in DNS", 60, 0.2)
