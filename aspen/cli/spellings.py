@@ -305,6 +305,7 @@ OPTION_HINTS: Final = {
         "name|service": "Pass the name of the service as the first argument.",
         "meta": "Instances have no metadata, but a tag can be any text, as in --tag version=1.2.",
     },
+    "service register": {"every|interval": "A check runs three times per --ttl."},
     "service remove|drain|undrain": {"id": "Pass the ID after the name of the service."},
     "service list": {"tags": "The list already shows the tags. To filter by one, use --tag."},
     "dig": {

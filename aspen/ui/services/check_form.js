@@ -6,7 +6,6 @@ import { field, fieldError, input, labelledCheck } from "../form.js";
 import { addressType, splitList } from "../zones/hosts.js";
 
 const SERVICE_NAME = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9_])?$/;
-const CHECK = /^(tcp:\d+$|https?:\/\/\S)/i;
 /** The node's defaults, which the form for a new check starts with. */
 const DEFAULTS = {
   check: "",
@@ -119,8 +118,7 @@ export class CheckForm {
     const backups = readAddresses(this.backups);
     const check = this.check.value.trim();
     if (!addresses.length && !backups.length) throw fieldError(this.addresses, "enter at least one address");
-    if (!CHECK.test(check))
-      throw fieldError(this.check, "enter an HTTP or HTTPS URL, or a port such as tcp:443");
+    if (!check) throw fieldError(this.check, "enter an HTTP or HTTPS URL, or a port such as tcp:443");
     try {
       return { ...this.config, addresses, backups, check, ...this.#readOptions() };
     } catch (error) {
