@@ -71,8 +71,8 @@ _OTHER_CHECKS: Final = {
 }
 _CHECK_KINDS: Final = ("http", "tcp", "args", "script_args", *_OTHER_CHECKS)
 
-_HCL_CHECK: Final = re.compile(r'^"?checks?\b|\b(service_?id|only_passing)\b', re.MULTILINE | re.IGNORECASE)
-"""Finds what may decide about another file's services: a check outside a definition, or `only_passing`."""
+_HCL_CHECK: Final = re.compile(r"^[^#\n]*\b(checks?|only_passing)\b", re.MULTILINE | re.IGNORECASE)
+"""Finds what may decide about another file's services, except in a comment."""
 _HTTP_TOKEN: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 
 Key = tuple[str, str]
@@ -189,6 +189,8 @@ class _Agent:
         self._only_passing = False
         self._services: dict[str, tuple[Path, _Fields]] = {}
         """The definitions by Consul's ID, which is unique only on one machine."""
+        self._earlier_files: dict[str, Path] = {}
+        """Where each repeated ID was defined before. Consul would mix the checks of both definitions."""
         self._checks: defaultdict[str, list[tuple[Path, _Fields]]] = defaultdict(list)
         """The checks outside definitions, by the ID of their service. Those of the node have none."""
 
@@ -228,10 +230,7 @@ class _Agent:
                 raise InputError("a service has no name")
             consul_id = service.text("id") or service.text("name")
             if consul_id in self._services:
-                earlier = self._services[consul_id][0]
-                self.result.warnings.append(
-                    f"{file}: {consul_id} replaces the service of that ID in {earlier}"
-                )
+                self._earlier_files[consul_id] = self._services[consul_id][0]
             self._services[consul_id] = (file, service)
         for check in checks:
             self._checks[check.text("service_id")].append((file, check))
@@ -256,6 +255,8 @@ class _Agent:
             key = (service.text("name").lower(), _instance_id(consul_id, self._node_name))
             left_out: list[str] = []
             try:
+                if earlier := self._earlier_files.get(consul_id):
+                    raise InputError(f"another service in {earlier} has this ID: give each its own id")
                 parse_service(service.text("name"))
                 instance = self._build_instance(service, left_out)
                 checks = tuple(self._build_checks(consul_id, service, left_out))

@@ -108,15 +108,12 @@ class FileRegistration:
         def on_done(task: asyncio.Task[None]) -> None:
             self._instances.remove(instance)
             if not task.cancelled() and task.exception() is not None:
-                self._fail(task.exception())
+                self._error = task.exception()
+                self._stopped.set()
 
         instance.task = asyncio.create_task(self._keep(instance))
         instance.task.add_done_callback(on_done)
         self._instances.add(instance)
-
-    def _fail(self, error: BaseException | None) -> None:
-        self._error = error
-        self._stopped.set()
 
     def _end_obsolete(self) -> None:
         wanted = {instance.key: instance for instance in self._instances if not instance.is_obsolete}
@@ -156,7 +153,7 @@ class FileRegistration:
                     instance.definition.instance,
                     instance.definition.checks,
                     ttl_ms=self._ttl_ms,
-                    hands_over=lambda: self._hands_over and not instance.is_obsolete,
+                    hands_over=lambda: self._hands_over,
                     on_change=on_change,
                     on_wait=on_wait,
                 )

@@ -47,7 +47,7 @@ class HealthCheck:
     successes: int | None = None
     """The number of consecutive successes after which it counts as passing again."""
     name: str = ""
-    """Names the check in the instance's `output`, in place of its text."""
+    """Names the check in the instance's `output`, in place of its URL or its position in the list."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,24 +78,23 @@ class CheckRunner:
         self._command_slots = asyncio.Semaphore(limits.CHECK_COMMANDS)
 
     def bind(
-        self, check: HealthCheck, instance: ServiceInstance, timeout_s: float, *, is_alone: bool = True
+        self, check: HealthCheck, instance: ServiceInstance, timeout_s: float, name: str = ""
     ) -> Callable[[], Awaitable[str | None]]:
-        """Return a function that runs a check, and returns its failure or None. Raises `InputError`."""
+        """Return a function that runs a check, and returns its failure or None. Raises `InputError`.
+
+        `name` stands for a function or a command, whose text may have secrets.
+        """
         run: Callable[[], Awaitable[str | None]]
-        if isinstance(check.check, str):
-            parsed = parse_check(check.check, instance.port)
-            name = _URL_CREDENTIALS.sub("", parsed.text)
-            if parsed.kind != "command":
-                run = partial(self._probe, check, parsed, instance.addresses[0], timeout_s)
-                is_alone = False  # A reason such as `status 503` says little without the URL.
-            else:
-                run = partial(self._run_command, check, parsed.text, timeout_s)
-        elif callable(check.check):
-            name = getattr(check.check, "__name__", type(check.check).__name__)
-            run = partial(check_with_timeout, check.check, timeout_s)
-        else:
+        if callable(check.check):
+            run = partial(_run_function, check.check, timeout_s)
+        elif not isinstance(check.check, str):
             raise InputError(f"a check must be a str or a function, not {type(check.check).__name__}")
-        name = check.name or ("" if is_alone else name)
+        elif (parsed := parse_check(check.check, instance.port)).kind == "command":
+            run = partial(self._run_command, check, parsed.text, timeout_s)
+        else:
+            run = partial(self._probe, check, parsed, instance.addresses[0], timeout_s)
+            name = _URL_CREDENTIALS.sub("", parsed.text)
+        name = check.name or name
 
         async def run_and_name() -> str | None:
             failure = await run()
@@ -124,7 +123,7 @@ class CheckRunner:
     async def _run_command(self, check: HealthCheck, command: str, timeout_s: float) -> str | None:
         passing_codes = (0, _WARNING_EXIT_CODE) if _warnings_pass(check) else (0,)
         async with self._command_slots:
-            return await check_with_timeout(partial(_run_in_shell, command, passing_codes), timeout_s)
+            return await _run_function(partial(_run_in_shell, command, passing_codes), timeout_s)
 
 
 def _warnings_pass(check: HealthCheck) -> bool:
@@ -179,13 +178,13 @@ class InstanceHealth:
         self._loops: list[Callable[[], Awaitable[None]]] = []
         self._tasks: list[asyncio.Future[None]] = []
         self._has_changed = asyncio.Event()
-        for check in checks:
+        for number, check in enumerate(checks, 1):
             options = (check.timeout_ms, check.every_ms, check.failures, check.successes)
             if any(option is not None and not option > 0 for option in options):
                 raise InputError("a check's timeout_ms, every_ms, failures and successes must be positive")
             every_s = check.every_ms / 1_000 if check.every_ms else interval_s
             timeout_s = check.timeout_ms / 1_000 if check.timeout_ms else every_s / 2
-            run = runner.bind(check, instance, timeout_s, is_alone=len(checks) == 1)
+            run = runner.bind(check, instance, timeout_s, f"check {number}" if len(checks) > 1 else "")
             verdict = Verdict(check.failures or failures, check.successes or successes)
             self._verdicts.append(verdict)
             self._loops.append(partial(self._repeat, run, verdict, every_s))
@@ -242,13 +241,13 @@ class InstanceHealth:
             await asyncio.sleep(due_s - loop.time())
 
 
-async def check_with_timeout(check: CheckFunction, timeout_s: float) -> str | None:
+async def _run_function(check: CheckFunction, timeout_s: float) -> str | None:
     """Run a function as a check. Return None if it passes, and otherwise a description of the failure."""
     task = asyncio.current_task()
     try:
         async with asyncio.timeout(timeout_s) as timeout:
             outcome = check()
-            result = await outcome if isinstance(outcome, Awaitable) else outcome
+            result: object = await outcome if isinstance(outcome, Awaitable) else outcome
     except (Exception, asyncio.CancelledError) as error:
         # A check also gets `CancelledError` if something that it awaits is cancelled, which is a failure.
         if task is not None and task.cancelling():
@@ -258,15 +257,13 @@ async def check_with_timeout(check: CheckFunction, timeout_s: float) -> str | No
         return None
     if result is False:
         return "the check returned False"
-    return result if isinstance(result, str) else _wrong_result(result)
+    if isinstance(result, str):
+        return result
+    return f"the check must return None, a bool or a str, not {type(result).__name__}"
 
 
 def _describe_exception(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}".removesuffix(": ")
-
-
-def _wrong_result(result: object) -> str:
-    return f"the check must return None, a bool or a str, not {type(result).__name__}"
 
 
 async def _run_in_shell(command: str, passing_codes: Sequence[int]) -> str | None:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial, wraps
+from functools import partial
 from threading import Thread
 from typing import Any, Self
 
@@ -103,7 +103,6 @@ class Registration:
             return check
         outcome: asyncio.Future[Any] | None = None
 
-        @wraps(function)
         async def run() -> Any:
             nonlocal outcome
             # A run that has timed out is still going on. Don't queue further ones behind it.

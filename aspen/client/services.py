@@ -291,7 +291,8 @@ class Services:
                 await self.register(
                     service, instance_id, current, ttl_ms=ttl_ms, timeout_ms=round(interval_s * 1_000)
                 )
-            elif registered is not None or is_waiting_for_owner:
+            # A successor may already have become the owner without knowing it, so a handover leaves it too.
+            elif registered is not None or (is_waiting_for_owner and not hands_over()):
                 with suppress(ClientNotFound):  # It has already been removed, or wasn't the successor.
                     await self.remove(service, instance_id, owner=owner)
 

@@ -78,7 +78,7 @@ def test_what_is_left_out_is_named(read):
     check = TCP | {"notes": "x", "failures_before_critical": 3, "success_before_passing": 2}
     fields = {"meta": {"a": "b"}, "token": "secret", "connect": {"sidecar_service": {}}}
     service = web(check=check, weights={"passing": 7, "warning": 1}, **fields)
-    result = read(service, {"datacenter": "dc1", "encrypt": "secret"}, hcl="service {\n  check {}\n}")
+    result = read(service, {"datacenter": "dc1", "encrypt": "secret"}, hcl="service {} # no check")
     instance, (check,) = result.accepted[WEB]
     assert (instance.weight, check.failures, check.successes) == (7, 3, 2)
     assert [warning.split("/")[-1] for warning in result.warnings] == [
@@ -117,6 +117,12 @@ def test_a_definition_that_would_be_served_wrongly_is_refused_alone(read, fields
     assert list(result.accepted) == [("db", "db-app1")]
 
 
+def test_a_repeated_id_is_refused_because_consul_keeps_the_earlier_checks(read):
+    result = read(web(check=TCP), web(), {"service": {"name": "db"}})
+    assert list(result.accepted) == [("db", "db-app1")]
+    assert "1.json has this ID" in result.refused[WEB]
+
+
 def test_a_check_of_the_node_that_cannot_run_refuses_all_services(read):
     result = read(web(), {"check": {"name": "heartbeat", "ttl": "1m"}})
     assert "the node's check" in result.refused[WEB]
@@ -131,7 +137,7 @@ def test_a_check_of_the_node_that_cannot_run_refuses_all_services(read):
         ("json", "[]", "must be a JSON object"),
         ("json", '{"service": {"port": 80}}', "no name"),
         ("json", '{"check": {"service_id": "wbe", "ttl": "1s"}}', "which no service has"),
-        ("hcl", 'check {\n  ttl = "1s"\n}', "it is HCL"),
+        ("hcl", '  check {\n  ttl = "1s"\n}', "it is HCL"),
         ("hcl", "dns_config {\n  only_passing = true\n}", "it is HCL"),
     ],
 )

@@ -280,7 +280,13 @@ def test_definitions_are_reloaded_without_a_gap(single, single_node, register, t
     reload("nothing has changed")
     assert listed("same") == untouched
 
+    # An instance whose replacement is still being checked is handed over too.
+    hanging = {"args": ["sh", "-c", f"touch {tmp_path}/started; sleep 60"], "interval": "1m"}
+    define(same, {"name": "changed", "check": hanging})
+    process.send_signal(signal.SIGHUP)
+    wait_until((tmp_path / "started").exists, "the new check runs")
     process.end(signal.SIGUSR1)
+    assert [each["port"] for each in listed("changed")] == [81]
     define(same)
     successor = register(single, f"--file {directory} --dns-ttl 7")
     assert answer(single_node, "same") == [ONE]

@@ -332,7 +332,7 @@ async def test_all_checks_must_pass_and_the_failing_ones_are_named(tmp_path):
             FakeCluster(), checks, ServiceInstance(("127.0.0.1",), port), ttl_ms=300
         ) as states:
             await eventually(lambda: states)
-            assert states[0].output == f"test -e {flag}: exit code 1; is_primary: the check returned False"
+            assert states[0].output == "check 1: exit code 1; check 2: the check returned False"
             flag.touch()
             await eventually(lambda: states[-1].passing)
             listener.close()

@@ -16,6 +16,7 @@ CHECKS = [
     {"http": "http://127.0.0.1:8080/healthz", "interval": "5s"},
     {"tcp": "127.0.0.1:8080", "interval": "5s"},
     {"args": ["test", "!", "-r", "/etc/aspen/aspen.env"], "interval": "5s"},
+    {"args": ["sh", "-c", "test -e /tmp/ready && rm $(mktemp)"], "interval": "5s"},
     {"args": ["systemctl", "is-active", "aspen.service"], "interval": "5s"},
 ]
 
@@ -43,6 +44,7 @@ def test_one_process_keeps_twenty_instances(tmp_path):
         machine.systemctl("start aspen.service")
         token = machine.block("aspen token create web --write keys:aspen/services/web/")
         machine.write("/etc/aspen/register.env", f"ASPEN_TOKEN={token}\n")
+        machine.do("touch", "/tmp/ready")
         define(INSTANCES)
         machine.systemctl(f"enable --now {UNIT}")
         wait_until(lambda: len(served()) == INSTANCES, "all instances are in DNS", 60, 0.2)
