@@ -81,9 +81,11 @@ def test_a_backup_and_the_secret_make_a_complete_first_node(machines):
     assert "RRSIG" in old.block("dig +dnssec @192.0.2.2 www.example.org")
 
     # The node can read the file that was put back, so it takes a new admin token without a restart.
-    new.block(f"sed -i 's/^ASPEN_ADMIN_TOKEN=.*/ASPEN_ADMIN_TOKEN={'a1' * 32}/' /etc/aspen/aspen.env")
+    rotated = "a1" * 32
+    new.block(f"sed -i 's/^ASPEN_ADMIN_TOKEN=.*/ASPEN_ADMIN_TOKEN={rotated}/' /etc/aspen/aspen.env")
     new.systemctl("reload aspen")
-    wait_until(lambda: new.run("/usr/local/bin/aspen", "token", "list").returncode == 0, "the token works")
+    use_token = ("/usr/local/bin/aspen", "token", "list", "--token", rotated)
+    wait_until(lambda: new.run(*use_token).returncode == 0, "the new token works")
 
 
 @pytest.mark.nightly
