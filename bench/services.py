@@ -12,6 +12,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -21,9 +22,11 @@ from typing import Final
 
 import msgspec
 
+from aspen.config import LogFormat, LogLevel
 from aspen.operations.registry import ServiceInstance, service_key
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.store.environment import Store
+from aspen.telemetry.logs import configure
 from bench.dns_load import SERVER_CORE, Load, dnsperf, medians
 from bench.dns_servers import ORIGIN, apply, aspen_over, own_memory_mib, pin
 
@@ -62,13 +65,13 @@ def churning(store: Store, instances: int, per_s: int) -> Iterator[None]:
             returning, absent = absent, rng.randrange(instances)
             apply(store, [registration(returning, instances + step), KvDelete((key_of(absent),))])
 
-    thread = threading.Thread(target=churn)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
+    with ThreadPoolExecutor(1) as pool:
+        churned = pool.submit(churn)
+        try:
+            yield
+        finally:
+            done.set()
+        churned.result()
 
 
 def write_queries(path: Path, lines: list[str]) -> Load:
@@ -100,6 +103,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
+    configure(LogFormat.AUTO, LogLevel.WARNING)
     for instances in options.instances:
         with tempfile.TemporaryDirectory(prefix="aspen-bench-") as folder:
             measure(Path(folder), instances, options)

@@ -90,6 +90,16 @@ TABLES: Final = {
         "queries_watch_hot_qps": "Queries per second during a watch of all queries",
         "queries_on_memory_mib": "Memory (MiB)",
     },
+    "services": {
+        "services_1000_a_cpu_us": "CPU time for a service's addresses, with 1,000 instances (µs)",
+        "services_10000_a_cpu_us": "The same with 10,000 instances (µs)",
+        "services_100000_a_cpu_us": "The same with 100,000 instances (µs)",
+        "services_1000_instance_cpu_us": "CPU time for one instance's address, with 1,000 instances (µs)",
+        "services_10000_instance_cpu_us": "The same with 10,000 instances (µs)",
+        "services_100000_instance_cpu_us": "The same with 100,000 instances (µs)",
+        "services_1000_memory_mib": "The worker's memory with 1,000 instances (MiB)",
+        "services_100000_memory_mib": "The same with 100,000 instances (MiB)",
+    },
     "large_zones": {
         "large_zone_100000_import_s": "Importing a zone file (s)",
         "large_zone_100000_transfer_in_s": "Transferring it in, as a secondary (s)",

@@ -6,6 +6,7 @@
 import gc
 import tracemalloc
 from contextlib import closing
+from itertools import product
 
 import dns.message
 import dns.rcode
@@ -40,6 +41,8 @@ www 300 A 192.0.2.80
 mail 300 A 192.0.2.25
 alias 300 CNAME www
 away 300 CNAME www.example.net.
+web 300 CNAME Web.service.aspen.local.
+services 300 DNAME service.aspen.local.
 _sip._tcp 300 SRV 0 0 5060 www
 1 300 PTR www
 *.wild 300 A 192.0.2.99
@@ -125,11 +128,15 @@ async def test_cookies_and_subnets_share_the_entries(site):
         assert kinds_that_need_the_pipeline(site.worker, options=[option]) == []
 
 
+@pytest.mark.parametrize("site", ["unsigned", "nsec"], indirect=True)
 async def test_one_entry_serves_every_order_of_a_service(site):
     site.apply(registration(5))
     site.notify()
-    query = query_for("web.service.aspen.local", "SRV", use_edns=0)
-    assert [site.worker.ask(query, address=INSIDER) for _ in range(50)].count("pipeline") == 1
+    names = ("web.service.aspen.local", "WEB.Service.aspen.local", "web.example.com", "WEB.Example.com")
+    for name, rrtype in product((*names, "web.services.example.com"), ("A", "SRV")):
+        query = query_for(name, rrtype, want_dnssec=True)
+        sources = [site.worker.ask(query, "tcp", INSIDER) for _ in range(10)]
+        assert sources == ["pipeline"] + ["entry"] * 9, (name, rrtype)
 
 
 @each_signing

@@ -22,6 +22,7 @@ READ_OVERHEAD_BYTES: Final = 320
 ZONE_OVERHEAD_BYTES: Final = 128
 """The same for each zone after the first."""
 _BOUND_BYTES: Final = 40
+"""The same for each rotating record."""
 _SAMPLES: Final = 5
 _STRIDE: Final = 1_000_003
 """A prime above the number of entries. Steps of this size visit all of them, but not in order of age."""

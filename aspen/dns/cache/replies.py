@@ -10,8 +10,8 @@ question, which are copied from each query::
     ID (query) + flags and counts (entry) + question (query) + records and OPT record (entry)
 
 Owners that repeat the queried name are pointers to the question, so they follow its letter case. Stored names
-keep their own case, so in the entries for mixed-case queries they never point to the question. If
-the records of the answer rotate, one entry serves all of their orders.
+keep their own case, so in the entries for mixed-case queries they never point to the question. If the records
+of the answer rotate, one entry serves all of their orders.
 
 With each reply, the pipeline says how far it reaches (`Reach`). A query looks for an entry in two places:
 
