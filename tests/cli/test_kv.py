@@ -299,6 +299,11 @@ def test_prefix_is_a_flag_or_takes_a_value(kv, words):
     assert "p/a" in kv("scan", *words.split()).stdout
 
 
+@pytest.mark.parametrize("words", ["web db", "web echo changed"])
+def test_service_watch_takes_one_service_before_the_dashes(words):
+    aspen("service", "watch", *words.split(), code=Exit.USAGE, says="-- before a command")
+
+
 def test_watch_accepts_a_key_after_dashes(kv):
     kv("put", "--", "-k", "1")
     assert "'-k'" in kv("watch", "--initial", "--count", "1", "--", "-k").stdout
@@ -337,6 +342,7 @@ def test_aliases_of_other_tools_work(kv):
         ("watch -- echo changed", "--prefix ''"),
         ("watch -type=key -key=k", "aspen kv watch KEY"),
         ("watch k --prefix app/", "either KEY or --prefix"),
+        ("watch --service web ./reload", "Put -- before a command"),
         ("watch --service web --from 1", "can't be used with --from"),
         ("watch k --keep-going", "need a command"),
         ("watch k --initial --from 1", "can't be used with --from"),

@@ -160,11 +160,10 @@ class LockCommand(_CommandRunner):
 
 
 class ServiceWatchCommand(_CommandRunner):
-    hints: ClassVar = {
-        2: "Expected one SERVICE, and -- before a command. For several, use `aspen kv watch --service NAME`."
-    }
-
     def split(self, ctx: Any, args: list[str]) -> tuple[list[str], list[str]]:
+        if len(list(self.argument_indexes(args))) > 1 and not self.has_help_or_unknown_option(args):
+            advice = "For several, use `aspen kv watch --service NAME`."
+            self.reject(ctx, f"Expected one SERVICE, and -- before a command. {advice}")
         return _split_at_dashes(args)
 
 
@@ -182,6 +181,8 @@ class WatchCommand(_CommandRunner):
                 "A watch takes one KEY. For more, repeat --prefix PREFIX. "
                 "To run a command, use `aspen kv watch KEY -- COMMAND`.",
             )
+        if key_count == 1 and "service" in _option_names(own_args) and not (rest or flags):
+            self.reject(ctx, "Put -- before a command. To watch a key beside a service, use --key KEY.")
         if key_count or _option_names(own_args) & {"key", "prefix", "service"} or not rest:
             return own_args, rest
 
