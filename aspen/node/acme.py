@@ -169,8 +169,11 @@ class Acme(Part):
         self._follow()
         self.node.leader_task_runner.wake(self._task)
 
+    def on_settings_changed(self) -> None:
+        self._follow()
+
     async def _keep_following(self) -> None:
-        """Notice a new certificate, and a port that has become free."""
+        """Notice a port that has become free, and a change of the node's own certificate."""
         while True:
             self._follow()
             await asyncio.sleep(limits.TLS_REFRESH_MS / 1_000)

@@ -105,10 +105,12 @@ async def test_the_port_follows_the_setting(tmp_path, port, http_workers):
         await until_presented("issued", port)
 
 
-async def test_the_own_certificate_keeps_its_names_on_the_other_ports(tmp_path, port):
+async def test_the_own_certificate_keeps_its_names_on_the_other_ports(tmp_path, port, monkeypatch):
+    set_limit(monkeypatch, "TLS_REFRESH_MS", 3_600_000)  # A new certificate doesn't wait for that.
     async with node_with(tmp_path, domains=["*.example.com"]) as node:
-        await issue(node)
         await configure(node, "set", "acme_domains", NAME)
+        await issue(node)
+        await until_presented("issued", port)
         assert await presented(port, NAME) == "issued"
         assert await presented(node.http.https_address[1], NAME) == "own"
 
