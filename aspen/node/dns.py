@@ -97,7 +97,7 @@ class NodeDns(Part):
     udp: UdpWorkers | InProcessUdp
     notifier: Notifier
 
-    describe_members: Callable[[Iterable[PublishedNode]], Iterable[PublishedNode]]
+    describe_members: Callable[[Sequence[PublishedNode]], Iterable[PublishedNode]]
     """Adds the members' listeners and readiness. It is set later, because readiness depends on this part."""
 
     def __init__(

@@ -8,7 +8,7 @@ each of them lists only members that are ready.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 import lmdb
@@ -30,12 +30,11 @@ class ReadyMembers:
         self._network = network
         self._currency = currency
         self._processes: dict[int, Process] = {}
-        self._read_at: object = None
 
-    def describe(self, members: Iterable[PublishedNode]) -> Iterator[PublishedNode]:
+    def describe(self, members: Sequence[PublishedNode]) -> Iterator[PublishedNode]:
         """Add their listeners and their readiness to the members, which have only their cluster addresses."""
         with suppress(StorageError, lmdb.Error):  # A damaged store leaves the last known processes.
-            self._read_processes()
+            self._processes = {member.node_id: self._read_process(member.node_id) for member in members}
         described = [(member, self._processes.get(member.node_id) or Process()) for member in members]
         currency = self._currency.of_members()
         running = self._network.reachable_nodes()
@@ -54,15 +53,8 @@ class ReadyMembers:
                 is_ready=is_listening and currency.get(member.node_id) is Currency.CURRENT,
             )
 
-    def _read_processes(self) -> None:
-        node = self._node
-        roster = node.consensus.roster
-        inputs = (node.settings_generation, roster)
-        if inputs == self._read_at:
-            return
-        processes = {each.node_id: member_process(node.settings, each.node_id) for each in roster.members}
-        own = processes.get(node.node_id)
-        if own is not None and own.incarnation != self._network.incarnation.hex():
-            del processes[node.node_id]  # After a restore or a move, it describes another machine.
-        self._processes = processes
-        self._read_at = inputs
+    def _read_process(self, node_id: int) -> Process:
+        process = member_process(self._node.settings, node_id)
+        if node_id == self._node.node_id and process.incarnation != self._network.incarnation.hex():
+            return Process()  # After a restore or a move, it describes another machine.
+        return process
