@@ -63,7 +63,7 @@ def steps(old: Directory, new: Directory) -> list[str]:
         ('[views.x]\nkeys = ["k"]\nnetworks = ["10.0.0.1/8"]', "3: .* host bits"),
         ("[forwards.x]", "1: .* servers is missing"),
         ('[checks.x]\ncheck = "tcp:1"\naddresses = ["host"]', "3: .* not an IP address"),
-        ('[checks.x]\naddresses = ["192.0.2.1"]\ncheck = "ping"', "3: .* must be tcp:PORT"),
+        ('[checks.x]\naddresses = ["192.0.2.1"]\ncheck = "ping"', "3: .* must be tcp, tcp:PORT"),
         ('[tokens.x]\nread = ["zone:*"]', "1: .* secret_env or secret_file"),
         ('[tokens.x]\nread = ["zone:*"]\nexpires = 2030-01-01T00:00:00', "3: .* offset"),
         ("[grants.alice]\nadmin = true", "1: .* not a subject"),
