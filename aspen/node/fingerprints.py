@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from aspen.checks.store import CHECK_CONFIGS
+from aspen.cluster.live_config import SHARED_VALUES
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import check_view_name
@@ -54,4 +55,6 @@ def _setting_name(kind: str, name: str) -> str:
             return STORED_TOKENS.name(check_token_name(name))
         case "tsig-key":
             return STORED_TSIG_KEYS.name(stored_key_name(name_to_text(name_from_text(name))))
+        case "config":
+            return SHARED_VALUES.name
     raise InvariantViolation(f"the kind {kind} has no setting")

@@ -8,7 +8,18 @@ import msgspec
 
 from aspen.operations import Operation, Parameter, Permission
 
-KINDS: Final = ("zone", "records", "signing", "view", "forward", "check", "grant", "token", "tsig-key")
+KINDS: Final = (
+    "zone",
+    "records",
+    "signing",
+    "view",
+    "forward",
+    "check",
+    "grant",
+    "token",
+    "tsig-key",
+    "config",
+)
 
 IF_UNCHANGED: Final = Parameter(
     "if_unchanged", "Fail with 409 `changed_since` unless this result of `GET /v1/fingerprint` is current."

@@ -9,6 +9,7 @@ import msgspec
 
 from aspen import limits
 from aspen.operations import Body, Idempotency, Operation, Parameter
+from aspen.operations.conditions import IF_UNCHANGED
 from aspen.operations.zones import PUBLISH
 
 SettingSource = Literal["default", "inherited", "cluster", "local"]
@@ -78,6 +79,7 @@ CHANGE_CONFIG: Final = _config(
         Parameter(
             "force", "Allow deleting packets, or an origin that ALIAS records need.", bool, default=False
         ),
+        IF_UNCHANGED,
     ),
     errors={409: "Other clients are changing the settings, or the other members report other values."},
     body=Body(

@@ -39,6 +39,19 @@ export function notify(text, { undo, kind = "well" } = {}) {
 
 window.addEventListener("hashchange", () => (toast.hidden ||= Date.now() - toastShownAt > TOAST_GRACE_MS));
 
+// A double click on a button acts once. By its second click, another control may have taken the button's place.
+let wasButtonClicked = false;
+window.addEventListener(
+  "click",
+  (event) => {
+    if (event.detail === 1) wasButtonClicked = event.target.closest("button") !== null;
+    if (event.detail < 2 || !wasButtonClicked) return;
+    event.preventDefault();
+    event.stopPropagation();
+  },
+  { capture: true },
+);
+
 /** Run `work`, and show a toast if it fails. */
 export async function attempt(work) {
   try {
@@ -73,7 +86,8 @@ export function diffList(lines, label = "Diff") {
 }
 
 /**
- * The bar that shows unsaved changes. Put `element` last in the page. Errors from `save` appear in the bar.
+ * The bar that shows unsaved changes. Put `element` last in the page. Errors from `save` appear in the bar, or
+ * in a toast if the user has left the page.
  */
 export class SaveBar {
   constructor({ save, discard }) {
@@ -82,7 +96,10 @@ export class SaveBar {
     this.problem = h("p", { class: "problem", role: "alert" });
     const onSave = async () => {
       setText(this.problem, "");
-      await save().catch((error) => setText(this.problem, toSentence(error.message)));
+      await save().catch((error) => {
+        if (!this.element.isConnected) throw new Error(`Saving on the previous page failed: ${error.message}`);
+        setText(this.problem, toSentence(error.message));
+      });
     };
     this.save = button("Save", onSave, { class: "primary", "data-shortcut": "Ctrl+s" });
     this.buttons = h("div", { class: "buttons" }, button("Discard", discard), this.save);

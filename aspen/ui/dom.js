@@ -60,7 +60,7 @@ function patch(old, fresh) {
 
 /**
  * Call `show(element, render())` if `data` has changed and the element has no open menu. The focus moves to
- * the new element with the same `data-key`.
+ * the new element with the same `data-key` or, without one, the same `aria-label`.
  */
 export function redraw(element, data, render) {
   const text = JSON.stringify(data);
@@ -68,7 +68,9 @@ export function redraw(element, data, render) {
   element.renderedState = text;
   const focused = element.contains(document.activeElement) && document.activeElement;
   show(element, render());
-  if (focused) refocus(element.querySelector(`[data-key="${CSS.escape(focused.dataset.key)}"]`));
+  if (!focused) return;
+  const key = focused.hasAttribute("data-key") ? "data-key" : "aria-label";
+  refocus(element.querySelector(`[${key}="${CSS.escape(focused.getAttribute(key))}"]`));
 }
 
 /** Focus an element, or the page title if the element has been removed. */

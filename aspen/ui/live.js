@@ -39,6 +39,7 @@ class Live {
   #listeners = new Set();
   #timer = 0;
   #isPolling = false;
+  #visibilityChanges = 0;
 
   /** Call `listener` after each poll, until `signal` is aborted. */
   subscribe(listener, signal) {
@@ -50,14 +51,15 @@ class Live {
 
   /**
    * Call the async function `load` now, and again after a poll once `intervalMs` have passed since it ended.
-   * Like the polls, this pauses while the page is hidden. New permissions and the end of an outage don't wait.
+   * Like the polls, this pauses while the page is hidden. New permissions, the end of an outage and the return to
+   * a hidden page don't wait. Pages use this through `keepCurrent`.
    */
   repeat(intervalMs, load, signal) {
     let isLoading = false;
     let dueAt = 0;
     let loadedFor = null;
     this.subscribe(async () => {
-      const circumstances = JSON.stringify([identity, this.error === null]);
+      const circumstances = JSON.stringify([identity, this.error === null, this.#visibilityChanges]);
       if (isLoading || !identity.name) return;
       if (performance.now() < dueAt && circumstances === loadedFor) return;
       isLoading = true;
@@ -72,7 +74,10 @@ class Live {
   }
 
   start() {
-    document.addEventListener("visibilitychange", () => this.pollNow());
+    document.addEventListener("visibilitychange", () => {
+      this.#visibilityChanges += 1;
+      this.pollNow();
+    });
     this.pollNow();
   }
 

@@ -61,7 +61,7 @@ export class RecordReader {
   /** Read all typed records now. No editor may be open. */
   async finish() {
     const requestCount = Math.ceil(this.#unread().length / MAX_PARSED);
-    for (let sent = 0; sent < requestCount; sent++) await this.#read();
+    for (let sent = 0; sent < requestCount; sent++) await this.#read(null);
   }
 
   #unread() {
@@ -76,7 +76,8 @@ export class RecordReader {
     this.#timer = setTimeout(() => this.#read().catch(retry), delayMs);
   }
 
-  async #read() {
+  /** A save passes no signal, because it continues when the user leaves the page. */
+  async #read(signal = this.draft.signal) {
     const { draft } = this;
     const records = this.#unread()
       .slice(0, MAX_PARSED)
@@ -84,7 +85,7 @@ export class RecordReader {
     const unsaved = [...draft.changes.values()].filter((change) => liveRecords(change).length);
     const names = unsaved.map(({ name }) => name).slice(-MAX_PARSED);
     const { name: zone, view } = draft.zone;
-    const parsed = await parseInput({ zone, view, records, unsaved_names: names }, draft.signal);
+    const parsed = await parseInput({ zone, view, records, unsaved_names: names }, signal);
     const readings = new Map(records.map((record, index) => [readingKey(record), parsed.records[index]]));
     draft.dispatchEvent(new CustomEvent("read", { detail: readings })); // The open editor takes its own.
     const isApplicable = (record) => {

@@ -142,7 +142,7 @@ export class SaveController {
     const shown = () =>
       [...this.#review.warnings, ...this.#ptrOffers.possible].map((item) => JSON.stringify(item));
     const seen = new Set(shown());
-    await this.#dryRun(requestBody(changes), this.draft.signal);
+    await this.#dryRun(requestBody(changes));
     return shown().some((item) => !seen.has(item));
   }
 
@@ -197,8 +197,10 @@ export class SaveController {
       if (!isRejection(error)) throw error;
       this.#handleRejection(error);
       if (error.code !== "changed_since") throw new Error("nothing was saved");
-      if (changes.some((item) => !sameContent(item, draft.stored(item))))
+      if (changes.some((item) => !sameContent(item, draft.stored(item)))) {
+        if (draft.signal.aborted) throw new Error("someone else has changed the same record");
         return refocus(unresolvedInput() ?? saveBar.title);
+      }
     }
     for (const [key, change] of sent) if (draft.changes.get(key) === change) draft.changes.delete(key);
     this.#finish();

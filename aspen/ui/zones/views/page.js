@@ -1,13 +1,15 @@
 // The Views page, which lists, creates, changes and deletes views.
 
-import { json, send } from "../../api.js";
+import { json } from "../../api.js";
 import { button, notify } from "../../changes.js";
+import { keepCurrent } from "../../current.js";
 import { dialog } from "../../dialog.js";
-import { breadcrumbs, emptyState, h, heading, loadingState, show, table } from "../../dom.js";
+import { breadcrumbs, emptyState, h, heading, loadingState, redraw, show, table } from "../../dom.js";
 import { field, fieldError, input } from "../../form.js";
-import { formatCount, stripDot, summaryOf, toSentence } from "../../format.js";
+import { formatCount, stripDot, toSentence } from "../../format.js";
 import { LOOKUP_PAGE } from "../../queries/lookup.js";
 import { mayWrite } from "../../rights.js";
+import { save } from "../../save.js";
 import { splitList, zonePage } from "../hosts.js";
 import { toUnicode } from "../records/names.js";
 import { fullName } from "./names.js";
@@ -30,6 +32,19 @@ const LISTS = {
 
 const viewRoute = (name) => `/v1/views/${encodeURIComponent(name)}`;
 const enteredList = (view, list) => (list === "keys" ? view.keys.map(stripDot) : view[list]);
+const listsOf = (view) => Object.fromEntries(Object.keys(LISTS).map((list) => [list, enteredList(view, list)]));
+
+/** Change the lists of a view from `seen` to `edited`. See `save`. */
+function saveView(name, seen, edited) {
+  const read = async () => {
+    const view = await json(viewRoute(name), { allowedStatuses: [404] });
+    return view.name ? listsOf(view) : null;
+  };
+  const labels = Object.fromEntries(Object.entries(LISTS).map(([list, [label]]) => [list, label]));
+  return save({ kind: "view", name, read, labels }, seen, edited, (send, changes) =>
+    edited ? send("PATCH", viewRoute(name), changes, { repeatable: true }) : send("DELETE", viewRoute(name)),
+  );
+}
 
 /** Join the first items with commas, and say how many more there are. */
 function shortList(items) {
@@ -56,17 +71,21 @@ function privateZoneLinks({ private_zones: zones }) {
   return zones.length ? h("p", null, shortList(zones.map(link))) : h("span", { class: "quiet" }, "none");
 }
 
-export async function mount(root, { signal }) {
+export function mount(root, { signal }) {
   const mayChange = mayWrite("zone", "*");
   const list = h("div", null, loadingState());
   const create = mayChange && button("New view…", () => edit(), { class: "primary" });
   const lookUp = h("a", { class: "button", href: LOOKUP_PAGE }, "Look up a name");
   show(root, breadcrumbs(["Zones", "#/zones"]), heading("Views", PURPOSE, lookUp, create), list);
 
-  async function load() {
-    const { views } = await json("/v1/views", { signal });
+  const read = () => json("/v1/views", { signal });
+  const load = keepCurrent(list, { what: "the views", read, draw, signal });
+
+  function draw({ views }) {
     const advice = "Create one to give your own networks private addresses, without a copy of the zone.";
-    show(list, views.length ? table("Views", COLUMNS, views.map(cells)) : emptyState("No views yet", advice));
+    redraw(list, views, () =>
+      views.length ? table("Views", COLUMNS, views.map(cells)) : emptyState("No views yet", advice),
+    );
   }
 
   function cells(view) {
@@ -90,11 +109,13 @@ export async function mount(root, { signal }) {
       return [key, h("textarea", properties, view ? enteredList(view, key).join("\n") : "")];
     });
     const run = async () => {
-      const viewName = view?.name ?? (await unusedName(name));
-      // Send only what was edited, so that someone else's change to another list survives.
-      const edited = lists.filter(([, control]) => control.value !== control.defaultValue);
-      const body = Object.fromEntries(edited.map(([key, control]) => [key, splitList(control.value)]));
-      return send("PATCH", viewRoute(viewName), body, { repeatable: true });
+      const edited = Object.fromEntries(lists.map(([key, control]) => [key, splitList(control.value)]));
+      if (view) return saveView(view.name, listsOf(view), edited);
+      const newName = name.value.trim().toLowerCase();
+      if (/^\.*$/.test(newName)) throw fieldError(name, "Enter a name");
+      return saveView(newName, null, edited).catch((error) => {
+        throw error.code === "exists" ? fieldError(name, error.message) : error;
+      });
     };
     const content = [
       !view && field("Name", name, "Letters, digits, hyphens and underscores."),
@@ -107,15 +128,6 @@ export async function mount(root, { signal }) {
     await finish(sentences.join(" "), { kind: saved.warnings.length ? "warn" : "well" });
   }
 
-  async function unusedName(control) {
-    const name = control.value.trim().toLowerCase();
-    if (/^\.*$/.test(name)) throw fieldError(control, "Enter a name");
-    const response = await json(viewRoute(name), { signal, allowedStatuses: [400, 404] });
-    if (response.name) throw fieldError(control, "This name is already in use");
-    if (response.error !== "not_found") throw fieldError(control, summaryOf(response));
-    return name;
-  }
-
   async function remove(view) {
     const title = `Delete the view ${view.name}?`;
     if (view.zones.length) {
@@ -126,17 +138,14 @@ export async function mount(root, { signal }) {
       const advice = "First delete these zones, or change their views in the Settings tab:";
       return dialog(title, [h("p", null, advice), privateZoneLinks(view)], { signal });
     }
-    const run = () => send("DELETE", viewRoute(view.name));
+    const run = () => saveView(view.name, listsOf(view), null);
     const effect = h("p", null, "No zone has a variant for this view, so no answer changes.");
     const deleted = await dialog(title, effect, { action: "Delete view", danger: true, run, signal });
     if (!deleted) return;
     const undo = async () => {
-      const { networks, keys, secondaries } = view;
-      await send("PUT", viewRoute(view.name), { networks, keys, secondaries }, { repeatable: true });
+      await saveView(view.name, null, listsOf(view));
       await finish(`Restored the view ${view.name}.`);
     };
     await finish(`Deleted the view ${view.name}.`, { undo });
   }
-
-  await load();
 }
