@@ -21,6 +21,7 @@ from tests.support.e2e.browser import (
     ui,
     visit,
 )
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -203,6 +204,69 @@ def test_undo_skips_records_changed_since(page, shop):
     save(page, "6 changes")
     shows(page, "1 record changed, 4 added")
     assert (shop.answers("blog", "CNAME"), len(shop.answers("api"))) == (["pages.hosting.example."], 2)
+
+
+@pytest.mark.parametrize("label", ["IPv4 address", "Comment"])
+def test_toast_undoes_its_own_save_despite_a_later_comment(wide, shop, label):
+    visit(wide, shop.place)
+    button(wide, "Edit mail A").click()
+    field(wide, label).fill("192.0.2.26")
+    save(wide, "1 change")
+    comment = {"op": "comment", "name": "api", "type": "A", "comments": [{"content": "theirs"}]}
+    api(shop.node, "POST", f"{shop.path}/records", {"changes": [comment]})
+    button(wide, "Undo").click()
+    if label == "Comment":
+        unsaved(wide, "− mail A ; 192.0.2.26")
+    else:
+        unsaved(wide, "− mail A 192.0.2.26", "+ mail A 192.0.2.25")
+
+
+def test_record_takes_only_the_ttl_of_the_rrset_that_it_joins(wide, ui_node):
+    shop = Shop(ui_node, "@ 60 A 192.0.2.1\n")
+    default_ttl = str(api(ui_node, "GET", shop.path)["settings"]["default_ttl_s"])
+    ttl = wide.locator(".editor").get_by_role("combobox", name="TTL")
+    visit(wide, shop.place)
+    button(wide, "Add record").click()
+    expect(ttl).to_have_value(default_ttl)
+    field(wide, "IPv4 address").fill("192.0.2.2")
+    expect(ttl).to_have_value("60")
+    field(wide, "Name").fill("new")
+    expect(ttl).to_have_value(default_ttl)
+    button(wide, "Edit mail A").click()
+    for name, seconds in (("api", "300"), ("api2", "3600")):
+        field(wide, "Name").fill(name)
+        expect(ttl).to_have_value(seconds)
+
+
+def test_address_of_a_name_with_an_alias_is_refused(wide, shop):
+    shop.change("set", "www", "ALIAS", f"mail.{shop.name}.")
+    wait_until(lambda: shop.answers("www"), "the ALIAS has its address")
+    visit(wide, shop.place)
+    button(wide, "Add record").click()
+    field(wide, "Name").fill("www")
+    field(wide, "IPv4 address").fill("192.0.2.9")
+    expect(wide.locator(".editor").get_by_role("alert")).to_contain_text("gets its addresses from its ALIAS")
+    button(wide, "Save 1 change").click()
+    shows(wide, "Nothing was saved")
+    assert shop.answers("www") == ["192.0.2.25"]
+
+
+def test_save_and_its_undo_survive_leaving_the_page(wide, shop):
+    def leave(route) -> None:
+        visit(wide, "keys")
+        shows(wide, "Shared configuration")
+        route.continue_()
+
+    visit(wide, shop.place)
+    edit(wide, "mail A", "192.0.2.26")
+    wide.route(f"**/v1/dry-run/zones/{shop.name}./records*", leave, times=1)
+    wide.keyboard.press("Control+s")
+    shows(wide, "Saved 1 change")
+    assert shop.answers("mail") == ["192.0.2.26"]
+    button(wide, "Undo").click()
+    wide.get_by_role("dialog").get_by_role("button", name="Undo").click()
+    shows(wide, "Undid the change")
+    assert shop.answers("mail") == ["192.0.2.25"]
 
 
 def test_editing_with_the_keyboard_only(wide, shop):

@@ -164,10 +164,14 @@ def test_a_value_is_compared_saved_after_a_conflict_and_undone(page, ui_node, ow
     put(ui_node, key, b"a\nport=99\nz", "?ttl_ms=600000")
     press(page, "Save", "Conflict: someone else changed this key")
     look(page, "keys-conflict")
+    expect(page.get_by_label("Changes in the stored version")).to_contain_text("+ port=99")
+    expect(page.get_by_label("Changes in your version")).to_contain_text("+ port=81")
+    page.get_by_label("Keep the stored version").check()
+    typed.fill("a\nport=82\nz")
     press(page, "Save", "Choose which version")
-    page.get_by_label("your version").check()
+    page.get_by_label("Keep your version").check()
     press(page, "Save", f"Saved {key}.")
-    assert stored(ui_node, key) == b"a\nport=81\nz"
+    assert stored(ui_node, key) == b"a\nport=82\nz"
     press(page, "Undo", f"Restored {key}.")
     assert stored(ui_node, key) == b"a\nport=99\nz"
     press(page, "Delete", "Key not found")

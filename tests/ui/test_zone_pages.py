@@ -151,7 +151,9 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry
     visit(page, f"zones/{name}/signing")
     button(page, "Enable DNSSEC").click()
     shows(page, "didn’t confirm that this domain is new")
-    expect(page.get_by_text("Key tag")).to_have_count(0)
+    ds = page.get_by_role("region", name="DS record")
+    digest = api(ui_node, "GET", f"/v1/zones/{name}/dnssec")["ds"].split()[-1]
+    expect(ds).to_contain_text(re.compile(f"Don’t give this record to your registrar.*{digest}"))
     look(page, "signing-waits")
     for registry.rcode, told in (
         (NXDOMAIN, "Waiting for your registrar"),
@@ -160,8 +162,12 @@ def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry
         expect(page.locator("[aria-busy=true]")).to_have_count(0)
         button(page, "Check now").click()
         shows(page, told)
+        expect(button(page, "Confirm that the DS record is published")).to_be_visible()
     button(page, "Confirm that the DS record is published").click()
+    page.get_by_role("button", name="Confirm", exact=True).click()
     expect(page.locator(".steps .done")).to_have_count(4)
+    expect(ds).to_contain_text(re.compile(f"the record that your registrar needs.*{digest}"))
+    look(page, "signing-done")
     for opener, action, step in (
         ("Roll over key", "Start", "Publish"),
         ("Disable DNSSEC", "Start", "Remove"),

@@ -1,19 +1,18 @@
 // The editor for a key's value. It accepts text or a file, shows a diff, and resolves write conflicts.
 
 import { button, diffList, notify, SaveBar } from "../changes.js";
-import { aside, badge, copyButton, h, note, show } from "../dom.js";
+import { badge, copyButton, h, note, show } from "../dom.js";
 import { field, input, labelledCheck } from "../form.js";
 import { asText, decodeBase64, formatSize, keyText } from "../format.js";
 import { mayWrite } from "../rights.js";
 import { session } from "../session.js";
-import { diffValues, valueLines } from "./lines.js";
+import { diffValues } from "./lines.js";
 import { changeKey, drafts, readKey, setDraft } from "./store.js";
 
 const MAX_VALUE_BYTES = 2 ** 20;
 // Long values are only diffed after a pause in typing.
 const DEBOUNCE_MIN_CHARS = 20_000;
 const DEBOUNCE_MS = 300;
-const EXCERPT_CHARS = 80;
 
 let openEditorController = new AbortController();
 
@@ -35,11 +34,6 @@ export function prettyJson(text) {
   } catch {
     return null;
   }
-}
-
-function excerpt(value) {
-  const text = valueLines(value).join(" ") || "(key not found)";
-  return h("code", null, text.length > EXCERPT_CHARS ? `${text.slice(0, EXCERPT_CHARS)}…` : text);
 }
 
 /** Open the editor inside a `ValuePanel`. `done` is awaited after the change is saved or discarded. */
@@ -73,9 +67,14 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
     );
     draw();
   }
+  function setValue(bytes) {
+    value = base64(bytes);
+    // Keeping the stored version would discard this edit, so the user has to choose again.
+    if (conflict?.wins === "theirs") conflict.wins = undefined;
+  }
   function readTextarea() {
     timer = clearTimeout(timer);
-    value = base64(new TextEncoder().encode(textarea.value.replaceAll("\n", lineEnd)));
+    setValue(new TextEncoder().encode(textarea.value.replaceAll("\n", lineEnd)));
     draw();
   }
   textarea.addEventListener("input", () => {
@@ -92,7 +91,7 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
     const [chosen] = file.files;
     if (chosen?.size > MAX_VALUE_BYTES)
       notify(`The file exceeds the maximum value size of ${formatSize(MAX_VALUE_BYTES)}.`, { kind: "bad" });
-    else if (chosen) value = base64(new Uint8Array(await chosen.arrayBuffer()));
+    else if (chosen) setValue(new Uint8Array(await chosen.arrayBuffer()));
     fill();
   });
 
@@ -107,8 +106,7 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
       !mayWrite("key", key) &&
       note("Saving requires write permission for this key. You can still copy your text.");
     const content = [
-      conflict && conflictChoice(),
-      diffList(diffValues(stored, value)),
+      conflict ? conflictChoice() : diffList(diffValues(stored, value)),
       isJson(stored) && !isJson(value) && note(badge("warn", "The new value is no longer valid JSON.")),
       permissionNote,
     ];
@@ -119,16 +117,19 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
     return saveBar.show(state, content, permissionNote ? null : "Save");
   }
 
+  /** Offer both versions, each as its diff from the value that the user started with. */
   function conflictChoice() {
-    const option = (wins, shown, description) => {
+    const option = (wins, version, label) => {
       const onchange = () => (conflict.wins = wins);
       const radio = input({ type: "radio", name: "wins", checked: conflict.wins === wins, onchange });
-      return labelledCheck([excerpt(shown), aside(description)], radio);
+      const lines = diffValues(valueOf(was), version);
+      const changes = lines.length ? diffList(lines, `Changes in ${label}`) : note("The value is the same.");
+      return [labelledCheck(`Keep ${label}`, radio), changes];
     };
-    const original = was && ["The original value was ", excerpt(was.value), ". "];
-    const question = h("legend", null, original, "Which version do you want to keep?");
-    const theirs = option("theirs", valueOf(conflict.theirs), "stored version");
-    return h("fieldset", null, question, theirs, option("mine", value, "your version"));
+    const question = h("legend", null, "Which version do you want to keep?");
+    const theirLabel = conflict.theirs ? "the stored version" : "the deletion";
+    const theirs = option("theirs", valueOf(conflict.theirs), theirLabel);
+    return h("fieldset", { class: "versions" }, question, theirs, option("mine", value, "your version"));
   }
 
   async function close(report) {

@@ -10,7 +10,7 @@ const CONTEXT_CHARS = 30;
 const MAX_LCS_CELLS = 1_000_000;
 
 /** Split a base64 value (null for a missing key) into lines. An empty or binary value gets a placeholder. */
-export function valueLines(value) {
+function valueLines(value) {
   if (value === null) return [];
   const bytes = decodeBase64(value);
   if (!bytes.length) return ["(empty)"];

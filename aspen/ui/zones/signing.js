@@ -9,7 +9,7 @@ import { labelledCheck } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
 import { zonePage, zoneRoute } from "./hosts.js";
-import { describeSteps, dsFields, needsRegistrar } from "./steps.js";
+import { describeSteps, dsSection, needsRegistrar } from "./steps.js";
 import { callout, formatDay, formatRelativeTime, isPrivateZone, wordedFor } from "./wording.js";
 
 const POLL_INTERVAL_MS = 20_000;
@@ -35,6 +35,13 @@ const SWITCH_TO_NSEC = [
   "Anyone will be able to list the zone’s names. The zone stays signed, with the same DS record.",
   "Use NSEC",
   ["POST", { policy: { denial: "nsec" } }],
+];
+const CONFIRM_DS = [
+  "Confirm the DS record",
+  "Aspen will stop waiting for the parent zone. Confirm only if it publishes this DS record and no old one. " +
+    "Otherwise, resolvers may reject the zone.",
+  "Confirm",
+  ["POST", { step: "ds-seen" }],
 ];
 const DISABLE = [
   "Disable DNSSEC",
@@ -147,8 +154,15 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     else
       done(stage === "settle" ? "The domain is new, so you can add its DS record now." : "Step completed.");
   };
-  const confirmStep = (step) => change("POST", { step }).then(() => done("Step confirmed."));
-  const actions = mayWriteIn(zone, "zone") && !zone.secondary && { checkParent, confirmStep, checkedAt: 0 };
+  const confirmAndRun = async ([title, explanation, action, request]) => {
+    const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
+    if (await dialog(title, advice(explanation), options)) await reload();
+  };
+  const confirmButton = (choice) => button(`${choice[0]}…`, () => confirmAndRun(choice));
+  const confirmDs = () => confirmAndRun(CONFIRM_DS);
+  const confirmKey = () => change("POST", { step: "key-seen" }).then(() => done("Step confirmed."));
+  const actions = mayWriteIn(zone, "zone") &&
+    !zone.secondary && { checkParent, confirmDs, confirmKey, checkedAt: 0 };
   const signWith = (denial) => sign(zone, denial).then(() => done(`Signed ${name}.`));
   const enableForm = () => {
     const hadNsec3 = Boolean(status.had_nsec3);
@@ -157,10 +171,6 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     const enable = () => signWith(usesNsec3.checked === hadNsec3 ? undefined : otherDenial);
     const submit = button("Enable DNSSEC", enable, { class: "primary" });
     return h("div", null, labelledCheck(NSEC3_LABEL, usesNsec3), h("p", { class: "buttons" }, submit));
-  };
-  const confirmButton = ([title, explanation, action, request]) => {
-    const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
-    return button(`${title}…`, async () => (await dialog(title, advice(explanation), options)) && reload());
   };
   const buttons = () => {
     if (!status.steps.length) return confirmButton(FORCE_DISABLE);
@@ -179,18 +189,18 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     const end = actions ? controls() : note("Read-only access. ", readOnlyReason);
     const block = (title, ...body) => h("div", { class: "step" }, h("h2", null, title), body);
     if (!status.signed) return block("DNSSEC is disabled", advice(INTRODUCTION), end);
-    const ds = status.ds && [advice("Add this DS record at your registrar:"), dsFields(status)];
+    const ds = dsSection(status, zone);
     if (!status.steps.length) {
       const details = !isBrief && h("div", null, detailList([denialFact(status)]), end);
-      return block("Signed", h("p", null, status.next), ds, details);
+      return [block("Signed", h("p", null, status.next), details), ds];
     }
     const steps = describeSteps(status, actions, zone);
     const { title, body } = steps.find(({ state }) => state === "now") ?? steps.at(-1);
     const all = note(h("a", { href: zonePage(zone.name, "/signing") }, "All steps"));
     const isEarly = currentStage() === "settle" && !status.parent;
-    if (isBrief) return block(isEarly ? "The DS record is not ready yet" : title, body, all);
+    if (isBrief) return [block(isEarly ? "The DS record is not ready yet" : title, body, all), ds];
     const side = block("Keys and signatures", keyFacts(status), end);
-    return h("div", { class: "signing" }, stepList(status, steps), side);
+    return h("div", { class: "signing" }, h("div", null, stepList(status, steps), ds), side);
   };
   function draw(result) {
     status = result;

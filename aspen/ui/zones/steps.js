@@ -41,7 +41,7 @@ export function copyableFields(fields, ...below) {
   return h("div", { class: "to-copy" }, detailList(fields.map(pair)), below);
 }
 
-export function dsFields({ zone, ds, dnskey }) {
+function dsFields({ zone, ds, dnskey }) {
   const [tag, algorithm, type, ...digest] = ds.split(" ");
   const [flags, , , ...key] = dnskey.split(" ");
   const other = (label, text, what) => h("span", null, label, copyButton(text, what));
@@ -54,6 +54,21 @@ export function dsFields({ zone, ds, dnskey }) {
   const line = other("Full DS record:", `${zone} IN DS ${ds}`, "the full DS record");
   const publicKey = other(`Public key (DNSKEY, flags ${flags}):`, key.join(""), "the public key");
   return copyableFields(fields, h("p", { class: "note" }, line, publicKey));
+}
+
+/** Say what to do with the DS record while no step asks for it. */
+function dsAdvice({ steps, parent }, zone) {
+  if (parent) return `Aspen maintains this record in ${stripDot(parent)}.`;
+  const isEarly = steps.some(({ stage, state }) => state === "later" && stage in REGISTRAR_INSTRUCTIONS);
+  if (!isEarly) return wordedFor(zone, "This is the record that your registrar needs.");
+  return badge("warn", wordedFor(zone, "Don’t give this record to your registrar until a step asks for it."));
+}
+
+/** Render the DS record with its own heading, unless there is none or the current step shows it. */
+export function dsSection(status, zone) {
+  if (!status.ds || status.steps.some((step) => needsRegistrar(step, status))) return null;
+  const content = [p(dsAdvice(status, zone)), dsFields(status)];
+  return h("section", { class: "step", "aria-label": "DS record" }, h("h2", null, "DS record"), content);
 }
 
 /** Return true if the step requires a change at the registrar. */
@@ -74,7 +89,10 @@ function whereToChangeDs(zone) {
   return `Sign in to the registrar of ${stripDot(zone.name)}, open its DNSSEC settings, and `;
 }
 
-/** Describe the current step. `actions` is `{checkParent, confirmStep, checkedAt}`, or false if read-only. */
+/**
+ * Describe the current step. `actions` is `{checkParent, confirmDs, confirmKey, checkedAt}`, or false if the
+ * zone is read-only.
+ */
 function describeCurrentStep(step, status, actions, zone) {
   const { stage, until_ms: until, waits_for: waitsFor } = step;
   const checkButton =
@@ -82,8 +100,9 @@ function describeCurrentStep(step, status, actions, zone) {
   const lastChecked = actions.checkedAt ? ` Last checked ${formatRelativeTime(actions.checkedAt)}. ` : " ";
   const waitNotice = (kind, title, text) =>
     h("div", { class: "callout" }, p(badge(kind, title), lastChecked, text), checkButton);
-  const confirmButton = (label, name) =>
-    actions && button(label, () => actions.confirmStep(name), { class: "plain" });
+  const confirmButton = (label, work) => actions && button(label, work, { class: "plain" });
+  const confirmDsButton =
+    stage !== "leave" && confirmButton("Confirm that the DS record is published…", actions.confirmDs);
   if (needsRegistrar(step, status)) {
     const isUnreachable = ["no-servers", "unreachable"].includes(step.parent_problem);
     const title = isUnreachable
@@ -100,9 +119,7 @@ function describeCurrentStep(step, status, actions, zone) {
         title,
         `${describeParentProblem(step)} Aspen will check again within an hour.`,
       ),
-      isUnreachable &&
-        stage !== "leave" &&
-        confirmButton("Confirm that the DS record is published", "ds-seen"),
+      confirmDsButton,
     ];
   }
   if (stage in REGISTRAR_INSTRUCTIONS && !until)
@@ -110,10 +127,12 @@ function describeCurrentStep(step, status, actions, zone) {
   if (step.parent_problem)
     return [
       waitNotice("warn", "The parent zone must confirm its change again.", describeParentProblem(step)),
-      stage !== "leave" && confirmButton("Confirm that the DS record is published", "ds-seen"),
+      confirmDsButton,
     ];
   const other =
-    stage === "publish" && !until && confirmButton("Confirm that the server has the new key", "key-seen");
+    stage === "publish" &&
+    !until &&
+    confirmButton("Confirm that the server has the new key", actions.confirmKey);
   if (waitsFor) return [waitNotice("warn", "Waiting for another server.", toSentence(waitsFor)), other];
   const waitText = until ? `Waiting until ${formatRelativeTime(until)}. ` : "Determining how long to wait. ";
   if (stage in REGISTRAR_INSTRUCTIONS)
@@ -132,7 +151,7 @@ function describeCurrentStep(step, status, actions, zone) {
   return [
     p(
       waitText,
-      "Come back then for the DS record. Adding it earlier would make validation fail for some resolvers.",
+      "Adding the DS record earlier would make validation fail for some resolvers.",
     ),
     actions && !isPrivateZone(zone) && waitNotice("off", "A new domain can skip this wait.", answer),
   ];

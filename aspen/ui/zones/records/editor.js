@@ -104,7 +104,8 @@ export class Editor {
     this.name = input({ value, class: "mono", placeholder, readonly: type === "SOA" });
     const typeOption = (item) => [item, TYPES[item] ? `${item}: ${TYPES[item][0]}` : item];
     this.type = selectOrInput("Type", [...new Set([...types, type])].map(typeOption), type, "Type");
-    this.ttl = ttlField(record.data ? (record.set ?? record).ttl : draft.zone.settings.default_ttl_s);
+    this.initialTtl = record.data ? (record.set ?? record).ttl : draft.zone.settings.default_ttl_s;
+    this.ttl = ttlField(this.initialTtl);
     this.comments = h("textarea", { rows: 1, placeholder: "Never sent in DNS answers" });
     this.disabled = input({ type: "checkbox", checked: isDisabled(record.data ?? "") });
     this.values = h("div", { class: "values" });
@@ -245,11 +246,16 @@ export class Editor {
     this.data = this.disabled.checked ? disabledRdata(plain) : plain;
     this.isEmpty = entered.every((text, index) => !text.trim() || text === this.fields[index].defaultValue);
     draft.editing = rrsetKey(this.target);
-    // All records of an RRset share one TTL, so a new record inherits it unless the user chose another.
-    const { ttl, data } = this.#original(this.target);
-    if (!this.hasChosenTtl && data.length && ttl !== readTtl(this.ttl))
-      this.ttl.replaceWith((this.ttl = ttlField(ttl)));
+    const ttl = this.#inheritedTtl();
+    if (!this.hasChosenTtl && ttl !== readTtl(this.ttl)) this.ttl.replaceWith((this.ttl = ttlField(ttl)));
     if (!this.hasTypedComments) this.comments.value = commentText(this.#inheritedComments());
+  }
+
+  /** All records of an RRset share one TTL, so a record takes that of the RRset that it joins. */
+  #inheritedTtl() {
+    const { ttl, data } = this.#original(this.target);
+    const isBlank = this.isEmpty && !this.name.value;
+    return data.length && !isBlank ? ttl : this.initialTtl;
   }
 
   /** Comments belong to the RRset. A record takes them along only if it was the last one of its RRset. */

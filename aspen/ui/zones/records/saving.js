@@ -12,7 +12,7 @@ import { toWarning, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
 import { PtrOffers } from "./ptr.js";
 import { RecordReader, typedRecords } from "./reading.js";
-import { authorName, prepareUndo } from "./undo.js";
+import { authorName, isEntryOfSave, prepareUndo } from "./undo.js";
 import { displayComments, displayRdata, formatTtl, fromApi, toApi, TYPES } from "./values.js";
 
 const DRY_RUN_DELAY_MS = 500;
@@ -100,9 +100,11 @@ export class SaveController {
       draft.conflicts.set(rrsetKey(rrset), { theirs: current, by, at_ms });
     }
     if (code === "changed_since") return draft.persist();
-    const candidates = [...draft.changes.values()].filter(({ name }) =>
-      ` ${body.record} `.includes(` ${name} `),
-    );
+    const isCulprit = ({ name, type }) =>
+      body.rule === "alias" && !body.record
+        ? /^A+$/.test(type) && draft.aliases.has(name)
+        : ` ${body.record} `.includes(` ${name} `);
+    const candidates = [...draft.changes.values()].filter(isCulprit);
     const change = candidates.find(({ type }) => `${body.record} `.includes(` ${type} `)) ?? candidates[0];
     let text = toSentence(summary);
     const { label, example } = TYPES[change?.type]?.[1] ?? {};
@@ -204,9 +206,7 @@ export class SaveController {
     }
     for (const [key, change] of sent) if (draft.changes.get(key) === change) draft.changes.delete(key);
     this.#finish();
-    const undo = response?.changed
-      ? () => prepareUndo(draft, ({ serial }) => serial === response.serial)
-      : null;
+    const undo = response?.changed ? () => prepareUndo(draft, isEntryOfSave(changes, response.serial)) : null;
     const saved = changes.length ? `Saved ${countChanges(changes)}.` : "Kept the stored records.";
     const ptrReport = await this.#ptrOffers.save(ptrChanges);
     notify(`${saved} ${ptrReport}`.trim(), { undo, kind: this.#ptrOffers.hasFailed ? "warn" : "well" });

@@ -7,11 +7,11 @@ import { dialog } from "../../dialog.js";
 import { announce, h, refocus } from "../../dom.js";
 import { pluralize } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
-import { alignRecords, rrsetKey, sameContent, servedRecords } from "./draft.js";
+import { alignRecords, liveComments, liveRecords, rrsetKey, sameContent, servedRecords } from "./draft.js";
 import { findingText, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
 import { PtrOffers } from "./ptr.js";
-import { displayComments, displayRdata, formatTtl, fromApi } from "./values.js";
+import { displayComments, displayRdata, formatTtl, fromApi, isDisabled } from "./values.js";
 
 /** Return an author's name as the header would show it. */
 export function authorName(by) {
@@ -34,6 +34,25 @@ export async function loadFullEntry(draft, entry) {
 
 /** Return true for the item of a history entry that lists an RRset's comments and disabled records. */
 export const isAnnotation = (set) => !set.data.length && set.state !== "hidden";
+
+/**
+ * Return a test for the history entry of a save. Its serial isn't enough, because later changes to comments
+ * and disabled records repeat it. Such an entry is the save's own only if it has the result of the save.
+ */
+export function isEntryOfSave(changes, serial) {
+  const annotation = (set) => {
+    const comments = liveComments(set).map(({ content }) => content);
+    return JSON.stringify([liveRecords(set).filter(isDisabled).sort(), comments]);
+  };
+  const saved = new Map(changes.map((change) => [rrsetKey(change), annotation(change)]));
+  return (entry) => {
+    if (entry.serial !== serial || entry.kind !== "changed") return false;
+    const items = [...entry.removed, ...entry.added];
+    if (!items.every(isAnnotation)) return true;
+    const added = new Map(entry.added.map((set) => [rrsetKey(set), fromApi(set)]));
+    return items.map(rrsetKey).every((key) => saved.get(key) === annotation(added.get(key) ?? { data: [] }));
+  };
+}
 
 /** Return the diff lines of `{removed, added}`, grouped by name. */
 export function entryDiff({ removed, added }, zone) {
@@ -101,23 +120,31 @@ async function undoOnServer(draft, { number, at_ms }) {
     return;
   const ptrReport = await ptrOffers.save();
   notify(`Undid the change. ${ptrReport}`.trim(), { kind: ptrOffers.hasFailed ? "warn" : "well" });
-  await draft.load();
+  if (!draft.signal.aborted) await draft.load();
+}
+
+/** Return the newest entries of the history, up to the first that matches `isTarget`. */
+async function readHistoryUntil(source, isTarget) {
+  const entries = [];
+  for (let page; !entries.some(isTarget); entries.push(...page.changes)) {
+    if (page && !page.more) throw new Error("this change is no longer in the history");
+    page = await readHistory(source, page ? { before: entries.at(-1).number } : {});
+  }
+  return entries.slice(0, entries.findIndex(isTarget) + 1);
 }
 
 /** Stage the undo of the newest entry that matches `isTarget`. Records changed since then are skipped. */
 export async function prepareUndo(draft, isTarget) {
+  // The toast of a save may outlive the page on which the undo would be staged.
+  if (draft.signal.aborted)
+    return undoOnServer(draft, (await readHistoryUntil({ path: draft.path }, isTarget)).at(-1));
   draft.emit("close");
   await draft.load();
-  const entries = [];
-  for (let page; !entries.some(isTarget); entries.push(...page.changes)) {
-    if (page && !page.more) throw new Error("this change is no longer in the history");
-    page = await readHistory(draft, page ? { before: entries.at(-1).number } : {});
-  }
+  const entries = await readHistoryUntil(draft, isTarget);
   // The history of a variant lists what it stores, not what its view shows, so only the node can revert it.
-  if (draft.zone.view) return undoOnServer(draft, entries.find(isTarget));
+  if (draft.zone.view) return undoOnServer(draft, entries.at(-1));
   const laterEntries = [];
-  for (const item of entries.slice(0, entries.findIndex(isTarget) + 1))
-    laterEntries.push(await loadFullEntry(draft, item));
+  for (const item of entries) laterEntries.push(await loadFullEntry(draft, item));
   const canUndoLocally = draft.isComplete && laterEntries.every(({ complete }) => complete);
   const entry = laterEntries.pop();
   const items = [...entry.added, ...entry.removed];
