@@ -17,7 +17,7 @@ def search(
 ) -> None:
     """Search all zones, services, keys and packets. Exits 3 if nothing matches.
 
-    Case is ignored, and an IP address also finds its PTR record.
+    Exact names come first. Case is ignored, and an IP address also finds its PTR record.
     """
     answer = nodes.call(lambda client: client.search(text))
     if not answer["hits"] and not answer["stopped"]:

@@ -287,18 +287,14 @@ class ServiceRoutes:
         return lease is not None and self._is_owner_alive(registration.key, lease)
 
     def _is_owner_alive(self, key: bytes, lease: KvLease) -> bool:
-        """Return True if the instance's owner seems to be still renewing its lease.
-
-        A live owner renews after a third of the TTL, plus the time that its health check takes. To leave a
-        margin, an owner counts as dead only after three fifths of the TTL without a renewal.
-        """
+        """Return True if the instance's owner seems to be still renewing its lease."""
         now_ms = self._monotonic_ms()
         mark = self._lease_keeper.renewal_mark(lease)
         previous_mark, since_ms = self._observed_renewals.pop(key, (None, 0))
         if mark != previous_mark:
             since_ms = now_ms
         keep_latest(self._observed_renewals, key, (mark, since_ms), limits.SERVICE_INSTANCES)
-        return now_ms < since_ms + lease.ttl_ms * 3 // 5
+        return now_ms < since_ms + silence_limit_ms(lease)
 
     async def _read_registrations(self, key: bytes) -> tuple[_Registration, _Registration]:
         """Return the registrations of an instance and of its successor, using a linearizable read."""
@@ -495,3 +491,11 @@ async def read_services(
         revision = chunk.revision
         registry.collect_instances(services, chunk.entries)
     return revision, services
+
+
+def silence_limit_ms(lease: KvLease) -> int:
+    """Return how long an instance's owner may go without a renewal before it counts as dead.
+
+    A live owner renews after a third of the TTL, plus the time that its health check takes.
+    """
+    return lease.ttl_ms * 3 // 5

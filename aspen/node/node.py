@@ -201,7 +201,7 @@ class Node(NodeBase):
             kv,
             checks,
             self.aliases,
-            Zones(self, dns, self.aliases.reader),
+            Zones(self, dns, self.aliases.reader, kv),
             forward_rules,
             NodeAudit(self),
             tls,

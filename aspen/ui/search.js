@@ -28,7 +28,7 @@ export const title = "Search";
 
 const SEARCH_TIMEOUT_MS = 30_000;
 const INITIAL_HITS = 10; // Per section, so that many records don't push the other sections out of view.
-const HEALTH_BADGES = { passing: "well", failing: "bad", pending: "off", drained: "off" };
+const HEALTH_BADGES = { passing: "well", failing: "bad", stale: "warn", pending: "off", drained: "off" };
 const NOUNS = { zone: "zone", service: "service instance", key: "key", packet: "packet" };
 const STOP_ADVICE = {
   hits: "Try a more specific search.",
@@ -105,20 +105,14 @@ function results(term, response) {
     heading([h("mark", null, term), hits.length ? `: ${total}` : nothing]),
     warnings.map((text) => h("p", { class: "callout" }, badge("warn", text))),
     key && h("p", null, h("a", { href: `#/packets/${key}` }, "View this key’s packet")),
-    Object.keys(KINDS).map((kind) =>
-      section(
-        kind,
-        hits.filter((hit) => hit.kind === kind),
-        term,
-      ),
-    ),
+    // The node lists exact names first, and so their sections come first.
+    [...Map.groupBy(hits, (hit) => hit.kind)].map(([kind, group]) => section(kind, group, term)),
     searchedCounts.length > 0 && note(`Searched ${listFormat.format(searchedCounts)}.`),
     !searchedCounts.length && !warnings.length && note("There is no data to search yet."),
   ];
 }
 
 function section(kind, hits, term) {
-  if (!hits.length) return null;
   const [name, titles, href] = KINDS[kind];
   const columns = titles
     .map((text, index) => [text, ["mono", "", "mono wrap", "minor"][index]])

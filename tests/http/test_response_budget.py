@@ -347,7 +347,7 @@ async def test_search_stops_when_its_hits_fill_the_reservation(empty_node):
     records = "".join(f"n{number} TXT {text}\n" for number in range(25))
     await empty_node.post(ZONE + "/import", f"@ 60 SOA n. h. 1 2 3 4 5\n@ NS n.\n{records}".encode())
     found = (await empty_node.get("/v1/search?q=xxx")).json
-    assert (len(found["hits"]), found["stop_reasons"]) == (20, {"zones": "hits"})
+    assert (len(found["hits"]), found["stop_reasons"]) == (10, {"zones": "hits"})
 
 
 async def test_abandoned_zone_check_releases_its_memory(start_node, monkeypatch):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import fnmatch
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing
 from typing import NamedTuple
 
 import msgspec
@@ -86,37 +87,22 @@ class ZoneSearch:
             # The regular expression from fnmatch doesn't backtrack, however many `*` there are.
             pattern = re.compile(r"\A" + fnmatch.translate(escaped), re.IGNORECASE)
 
-        def matches(text: str) -> bool:
-            text = text.lower()
-            return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
-
-        def matching_parts(rrset: UserRRset) -> Iterator[UserRRset]:
-            is_named = matches(rrset.name)
-            bare = UserRRset(rrset.name, rrset.type, rrset.ttl, data=())
-            for data in rrset.data if records else ():
-                if is_named or matches(data):
-                    yield msgspec.structs.replace(bare, data=(data,), as_sent=_as_sent(rrset, data))
-            for data in rrset.disabled if records else ():
-                if is_named or matches(data):
-                    yield msgspec.structs.replace(bare, disabled=(data,), as_sent=_as_sent(rrset, data))
-            for comment in rrset.comments if comments else ():
-                if is_named or matches(comment.content):
-                    yield msgspec.structs.replace(bare, comments=(comment,))
+        def parts(rrset: UserRRset) -> Iterator[UserRRset]:
+            return (
+                part for part in matching_parts(pattern, rrset) if (comments if part.comments else records)
+            )
 
         results = SearchResults(limit, max_bytes)
         pace = Pace()
         try:
             # The response budget limits how many searches wait for the lock.
             async with self.lock, asyncio.timeout((timeout_ms or limits.ZONE_SEARCH_MS) / 1_000):
-                names: list[ZoneName] = []
-                async for batch in pace.batches(await all_zones(self._zones), limits.ZONE_SLICE):
-                    names += [name for summary in batch for name in readable_names(summary, caller)]
-                for name in names:
+                for name in await all_readable_names(self._zones, caller):
                     with pace:
-                        if zones and matches(str(name)):
+                        if zones and matches(pattern, str(name)):
                             results.add(SearchHit(str(name), None))
                     if records or comments:
-                        await self._search_zone(caller, name, matching_parts, results, pace)
+                        await self._search_zone(caller, name, parts, results, pace)
                     if results.is_full:
                         break
                     if not name.view:
@@ -130,23 +116,60 @@ class ZoneSearch:
         self,
         caller: Caller,
         name: ZoneName,
-        matching_parts: Callable[[UserRRset], Iterable[UserRRset]],
+        parts: Callable[[UserRRset], Iterable[UserRRset]],
         results: SearchResults,
         pace: Pace,
     ) -> None:
-        with self._zones.reading(name.apex) as zone:
-            if zone is None:
-                return
-            if name.view and caller.may_read(zone_resource(name.apex)):
-                rrsets = _differing_rrsets(VariantZone(zone, name.view))
-            else:
-                rrsets = UserZone(in_view(zone, name.view)).rrsets()
+        with closing(searched_rrsets(self._zones, caller, name)) as rrsets:
             async for [rrset] in pace.batches(rrsets, 1):
                 if rrset is not None:
-                    for part in matching_parts(rrset):
+                    for part in parts(rrset):
                         results.add(SearchHit(str(name), part))
                 if results.is_full:
                     return
+
+
+def matches(pattern: re.Pattern[str], text: str) -> bool:
+    text = text.lower()
+    return bool(pattern.search(text) or pattern.search(text.removesuffix(".")))
+
+
+def matching_parts(pattern: re.Pattern[str], rrset: UserRRset) -> Iterator[UserRRset]:
+    """Yield each matching record, disabled record and comment as an RRset of its own."""
+    is_named = matches(pattern, rrset.name)
+    bare = UserRRset(rrset.name, rrset.type, rrset.ttl, data=())
+    for data in rrset.data:
+        if is_named or matches(pattern, data):
+            yield msgspec.structs.replace(bare, data=(data,), as_sent=_as_sent(rrset, data))
+    for data in rrset.disabled:
+        if is_named or matches(pattern, data):
+            yield msgspec.structs.replace(bare, disabled=(data,), as_sent=_as_sent(rrset, data))
+    for comment in rrset.comments:
+        if is_named or matches(pattern, comment.content):
+            yield msgspec.structs.replace(bare, comments=(comment,))
+
+
+def searched_rrsets(
+    zones: LmdbZones,
+    caller: Caller,
+    name: ZoneName,
+    owners: Callable[[LmdbZone], Iterable[bytes]] | None = None,
+) -> Generator[UserRRset | None, None, None]:
+    """Yield the RRsets that a search covers in a zone or variant, or only those at some `owners`.
+
+    None may come in between, to allow for pacing. The generator holds a read transaction until it is closed.
+    """
+    with zones.reading(name.apex) as zone:
+        if zone is None:
+            return
+        if name.view and caller.may_read(zone_resource(name.apex)):
+            variant = VariantZone(zone, name.view)
+            changed = (owner for owner, _ in variant.own.walk_annotated())
+            yield from _differing_rrsets(variant, changed if owners is None else owners(variant.own))
+            return
+        view = UserZone(in_view(zone, name.view))
+        for owner in [None] if owners is None else owners(view.reader):
+            yield from view.rrsets(owner)
 
 
 def _as_sent(rrset: UserRRset, data: str) -> dict[str, str]:
@@ -154,11 +177,11 @@ def _as_sent(rrset: UserRRset, data: str) -> dict[str, str]:
     return {data: rrset.as_sent[data]} if data in rrset.as_sent else {}
 
 
-def _differing_rrsets(variant: VariantZone) -> Iterator[UserRRset | None]:
+def _differing_rrsets(variant: VariantZone, owners: Iterable[bytes]) -> Iterator[UserRRset | None]:
     """Yield the RRsets that a view has and its zone doesn't. None follows each name, to allow for pacing."""
     view = UserZone(variant)
     zone = UserZone(variant.base)
-    for owner, _ in variant.own.walk_annotated():
+    for owner in owners:
         in_zone = list(zone.rrsets(owner))
         yield from (rrset for rrset in view.rrsets(owner) if rrset not in in_zone)
         yield None
@@ -173,10 +196,10 @@ def readable_names(
     return [ZoneName(zone.apex, view) for view in views if caller.may_read(zone_resource(zone.apex, view))]
 
 
-async def readable_zones(zones: LmdbZones, caller: Caller) -> list[ZoneSummary]:
-    """Return the zones that the caller may read, sorted by name."""
+async def all_readable_names(zones: LmdbZones, caller: Caller) -> list[ZoneName]:
+    """Return the names of all zones and variants that the caller may read, sorted by zone."""
     batches = Pace().batches(await all_zones(zones), limits.ZONE_SLICE)
-    return [zone async for batch in batches for zone in batch if caller.may_read(zone_resource(zone.apex))]
+    return [name async for batch in batches for zone in batch for name in readable_names(zone, caller)]
 
 
 async def all_zones(zones: LmdbZones) -> list[ZoneSummary]:

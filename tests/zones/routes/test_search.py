@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from aspen.kv.lease_keeper import LeaseKeeper
 from tests.support.http.node_helpers import write_keys
 
 pytestmark = pytest.mark.both_loops
@@ -29,7 +30,7 @@ async def test_search_respects_permissions_and_reports_truncation(nodes):
             await node.get("/v1/search?q=neeDle", Authorization=await bearer(node, name, read=read))
         ).json
         assert [hit["within"] for hit in results["hits"] if hit["kind"] == "key"] == keys
-        assert (len(results["hits"]) - len(keys), results["stopped"]) == (2 * bool(stopped), stopped)
+        assert (len(results["hits"]) - len(keys), results["stopped"]) == (4 * bool(stopped), stopped)
     for query in ("", "?q=%20", "?q=" + "a" * 256):
         assert (await node.get(f"/v1/search{query}")).status == 400
 
@@ -63,3 +64,63 @@ async def test_search_says_that_it_ran_out_of_time(nodes):
     await node.post("/v1/zones", {"name": "a.test", "nameservers": ["ns.example."]})
     results = (await node.get("/v1/search?q=needle")).json
     assert (results["searched"]["zone"], results["stop_reasons"]) == (0, {"zones": "time"})
+
+
+async def found(node, text: str, **headers: str) -> list[tuple[str, str]]:
+    hits = (await node.get(f"/v1/search?q={text}", **headers)).json["hits"]
+    return [(hit["kind"], hit["name"]) for hit in hits]
+
+
+async def register(node, path: str, address: str = "192.0.2.7", port: int = 80) -> None:
+    body = json.dumps({"addresses": [address], "port": port}).encode()
+    assert (await node.put(f"/v1/services/{path}?ttl_ms=600000", body)).status == 200
+
+
+async def test_exact_names_come_first_and_no_kind_crowds_out_another(nodes):
+    node = await nodes.start(SEARCH_HITS=2)
+    pointers = [{"name": str(host), "type": "PTR", "ttl": 60, "data": ["www.web."]} for host in range(5)]
+    hosts = [
+        {"name": name, "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for name in ("a.www", "a-www", "www")
+    ]
+    for name, records in (("2.0.192.in-addr.arpa", pointers), ("a.web", []), ("b.web", []), ("web", hosts)):
+        await node.post("/v1/zones", {"name": name, "nameservers": ["ns.example."], "records": records})
+    note = {"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"], "comments": [{"content": "web"}]}
+    assert (await node.post("/v1/zones/web/records", {"changes": [note]})).status == 200
+    await write_keys(node, *((key, b"") for key in (b"a/web", b"aa/web", b"aaa/web", b"web")))
+    for service in ("a-web", "b-web", "c-web", "web"):
+        await register(node, f"{service}/one")
+
+    assert await found(node, "web") == [
+        ("zone", "web."),
+        ("record", "web."),
+        ("record", "web."),
+        ("service", "web / one"),
+        ("key", "web"),
+        ("zone", "a.web."),
+        ("comment", "www.web."),
+        ("service", "a-web / one"),
+        ("key", "a/web"),
+    ]
+    assert (await found(node, "WWW.web"))[0] == ("record", "www.web.")
+    limited = await bearer(node, "limited", read=["keys:a/", "keys:web/", "zone:a.web"])
+    assert {name for _, name in await found(node, "web", Authorization=limited)} == {"a.web.", "a/web"}
+
+
+async def test_service_is_found_by_its_dns_names_and_endpoints(empty_node):
+    await register(empty_node, "web/one")
+    await register(empty_node, "db/two", "2001:db8::7", 5432)
+    for text in ("web.service.aspen.local", "blue.web.service.x.", "_web._tcp.service.x", "192.0.2.7:80"):
+        assert await found(empty_node, text) == [("service", "web / one")]
+    assert await found(empty_node, "[2001:db8::7]:5432") == [("service", "db / two")]
+    assert await found(empty_node, "192.0.2.7:81") == []
+
+
+async def test_instance_that_nobody_renews_is_stale(empty_node, monkeypatch):
+    async def states() -> list[str]:
+        return [hit["type"] for hit in (await empty_node.get("/v1/search?q=web")).json["hits"]]
+
+    await register(empty_node, "web/leased")
+    await write_keys(empty_node, (b"aspen/services/web/unleased", b'{"addresses": ["192.0.2.8"]}'))
+    assert await states() == ["passing", "stale"]
+    monkeypatch.setattr(LeaseKeeper, "remaining_ms", lambda _self, lease: lease.ttl_ms // 3)
+    assert await states() == ["stale", "stale"]
