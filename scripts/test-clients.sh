@@ -26,8 +26,8 @@ done
 # Debian has no packages for these. Without micromamba, their tests run only if they are on the PATH.
 if command -v micromamba >/dev/null; then
   micromamba create --quiet --yes --prefix "$(realpath "$folder")/conda" --channel conda-forge \
-    kubernetes-helm oauth2-proxy traefik
-  for program in helm oauth2-proxy traefik; do
+    kubernetes-helm ntfy oauth2-proxy traefik
+  for program in helm ntfy oauth2-proxy traefik; do
     ln -s "../conda/bin/$program" "$folder/programs/"
   done
 fi

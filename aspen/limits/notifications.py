@@ -21,6 +21,8 @@ NOTIFICATION_INTERVAL_MS: Final = 60_000
 # The wait after a failed delivery. It doubles up to the maximum.
 NOTIFICATION_RETRY_MS: Final = 10_000
 NOTIFICATION_RETRY_MAX_MS: Final = 300_000
+# How often a message is sent if it stays unknown whether it has arrived.
+NOTIFICATION_DOUBTFUL_ATTEMPTS: Final = 3
 # How often the leader looks for URLs that are encrypted with an old cluster secret.
 NOTIFICATION_REENCRYPT_MS: Final = 5_000
 
@@ -35,5 +37,8 @@ NOTIFICATION_REMEMBERED_SUMMARIES: Final = 50
 # The processes that run Apprise at once, each with about 55 MiB, and how long one may take.
 NOTIFICATION_SENDERS: Final = 2
 NOTIFICATION_SEND_MS: Final = 30_000
+# How much of that time the delivery may take, and one HTTP response within it.
+NOTIFICATION_DELIVERY_MS: Final = 25_000
+NOTIFICATION_RESPONSE_MS: Final = 20_000
 # How long a request may take to use Apprise, including the wait for its turn.
 NOTIFICATION_REQUEST_MS: Final = 45_000

@@ -9,7 +9,7 @@ from aspen.cluster.live_config import SHARED_VALUES
 from aspen.http.grants import GRANTS
 from aspen.http.revoked_secrets import REVOKED_SECRETS
 from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
-from aspen.notifications.destinations import DESTINATIONS
+from aspen.notifications.destinations import DESTINATIONS, RECORDS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.overdue_work import OVERDUE_WORK
 from aspen.state.setting_kinds import Declaration
@@ -44,6 +44,7 @@ AUDITED_SETTINGS: Final[tuple[Declaration[Any], ...]] = (
     HAS_SUPPLIED_SECRETS,
     LOST_DS,
     OVERDUE_WORK,
+    RECORDS,
     REVOKED_SECRETS,
     ROLLOVER_WAITS,
     SHARED_VALUES,

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 
-import msgspec
-
 from aspen.notifications.core.messages import compose
 from aspen.notifications.core.policy import Record, Schedule
 from aspen.notifications.destinations import RECORDS, Destinations, StoredDestination
@@ -52,12 +50,7 @@ class Announcer:
         if update is None:
             return
         failure = await self._destinations.send(name, destination, compose(update, self._own_name()))
-        if failure is None:
-            schedule.on_delivered(self._monotonic_ms())
-            self._records[destination.id] = update.record
-        else:
-            schedule.on_failed(self._monotonic_ms())
-            self._records[destination.id] = msgspec.structs.replace(record, failure=failure)
+        self._records[destination.id] = schedule.conclude(record, update, failure, self._monotonic_ms())
 
     def _inherited_record(self, destination: StoredDestination) -> Record:
         return Record()
@@ -66,7 +59,8 @@ class Announcer:
 class LeaderAnnouncer(Announcer):
     """Continues from the records of earlier leaders, and replicates its own. It lasts for one term.
 
-    The records in memory take precedence, so a leader whose disk is full still reports that only once.
+    A record stays in memory, and takes precedence, until it is replicated. A leader whose disk is full thus
+    still reports that only once.
     """
 
     def _inherited_record(self, destination: StoredDestination) -> Record:
@@ -76,8 +70,9 @@ class LeaderAnnouncer(Announcer):
         """Replicate the records that have changed, and delete those of removed destinations."""
         settings = self._destinations.settings
         proposer = self._destinations.proposer
-        for key, record in self._records.items():
+        for key, record in list(self._records.items()):
             if record != RECORDS.get(settings, key):
                 await propose_setting(proposer, RECORDS.put(key, record))
+            del self._records[key]
         for key in set(RECORDS.keys(settings)) - {each.id for each in self._destinations.all().values()}:
             await propose_setting(proposer, RECORDS.delete(key))

@@ -15,10 +15,10 @@ from aspen import limits
 from aspen.errors import CertificateError, HttpError, InputError
 from aspen.identity.key_encryption import KeyEncryptor
 from aspen.notifications.core.messages import Message
-from aspen.notifications.core.policy import Record
-from aspen.notifications.sender import NOT_INSTALLED, Job, Sender, is_installed
+from aspen.notifications.core.policy import Failure, Record
+from aspen.notifications.sender import NOT_INSTALLED, Job, Outcome, Sender, is_installed
 from aspen.state.ports import Consistency, Proposer, propose_setting
-from aspen.state.setting_kinds import Description, SettingKind, json_codec, msgpack_codec
+from aspen.state.setting_kinds import Description, Setting, SettingKind, json_codec, msgpack_codec
 from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.notifications")
@@ -41,7 +41,9 @@ DESTINATIONS: Final = SettingKind[StoredDestination](
         hidden_change="URL encrypted with the new cluster secret",
     ),
 )
-RECORDS: Final = SettingKind(PREFIX + "record/", msgpack_codec(Record), skips_undecodable=True)
+RECORDS: Final = SettingKind(
+    PREFIX + "record/", msgpack_codec(Record), is_bookkeeping=True, skips_undecodable=True
+)
 
 _UNREADABLE: Final = "the URL was encrypted with another cluster secret"
 
@@ -69,6 +71,9 @@ class Destinations:
             raise InputError(f"the URL must be one line of 1 to {limits.NOTIFICATION_URL_CHARS} characters")
         if not is_installed():
             raise HttpError(409, "not_installed", NOT_INSTALLED)
+        for name, destination in self.all().items():
+            if self._url(name, destination) == url:  # An earlier version may have checked less.
+                return destination.service
         outcome = await self._sender.run(Job(url))
         if outcome.failure is not None:
             raise InputError(outcome.failure)
@@ -99,15 +104,22 @@ class Destinations:
             log.info("destination_removed", destination=name)
         return existed
 
-    async def send(self, name: str, destination: StoredDestination, message: Message) -> str | None:
-        """Deliver a message. Return None, or the reason why that failed."""
+    async def send(self, name: str, destination: StoredDestination, message: Message) -> Failure | None:
         url = self._url(name, destination)
-        failure = _UNREADABLE if url is None else (await self._sender.run(Job(url, message))).failure
-        if failure is None:
+        outcome = Outcome(failure=_UNREADABLE) if url is None else await self._sender.run(Job(url, message))
+        if outcome.failure is None:
             log.info("notification_sent", destination=name, title=message.title)
-        else:
-            log.warning("notification_failed", destination=name, reason=failure)
-        return failure
+            return None
+        log.warning("notification_failed", destination=name, reason=outcome.failure, reached=outcome.reach)
+        return Failure(outcome.failure, outcome.reach)
+
+    async def record_test(self, destination: StoredDestination, failure: Failure | None) -> None:
+        """Store the result of a test, unless the leader stores that of another message first."""
+        setting = Setting(RECORDS.name(destination.id), RECORDS.codec)
+        stored = self.settings.get(setting.name)
+        record = RECORDS.decode(stored) or Record()
+        if (tested := record.with_failure(failure)) != record:
+            await propose_setting(self.proposer, setting.swap(stored, tested))
 
     async def reencrypt(self) -> None:
         """Encrypt the URLs with the new cluster secret during a rotation."""

@@ -19,6 +19,7 @@ import msgspec
 
 from aspen import limits
 from aspen.notifications.core.messages import Message
+from aspen.notifications.core.policy import Reach
 
 NOT_INSTALLED: Final = "Apprise is missing on the node: install Aspen with the extra `notifications`"
 
@@ -36,6 +37,7 @@ class Outcome(msgspec.Struct, frozen=True):
     service: str = ""
     failure: str | None = None
     """It never quotes the URL, or anything that the destination has sent."""
+    reach: Reach = "nobody"
 
 
 def is_installed() -> bool:
@@ -53,9 +55,8 @@ class Sender:
             async with self._slots, asyncio.timeout(limits.NOTIFICATION_SEND_MS / 1_000):
                 return await _run_worker(job)
         except TimeoutError:
-            return Outcome(
-                failure=f"Apprise didn't finish within {limits.NOTIFICATION_SEND_MS // 1_000} seconds"
-            )
+            seconds = limits.NOTIFICATION_SEND_MS // 1_000
+            return Outcome(failure=f"Apprise didn't finish within {seconds} seconds", reach="unknown")
         except OSError as error:
             return Outcome(failure=f"Apprise couldn't be started: {error.strerror}")
 
@@ -74,5 +75,5 @@ async def _run_worker(job: Job) -> Outcome:
         await process.wait()
         raise
     if process.returncode:
-        return Outcome(failure=f"Apprise ended with status {process.returncode}")
+        return Outcome(failure=f"Apprise ended with status {process.returncode}", reach="unknown")
     return msgspec.json.decode(output, type=Outcome)

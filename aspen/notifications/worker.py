@@ -4,101 +4,106 @@ from __future__ import annotations
 
 import logging
 import os
-import re
-import smtplib
-import socket
 import ssl
 import sys
+import threading
+import traceback
 from contextlib import redirect_stdout
-from typing import Final
+from typing import Any, Final
 
 import apprise
 import msgspec
 from apprise.conversion import convert_between
 
+from aspen import limits
+from aspen.notifications import urls
 from aspen.notifications.core.messages import Message
+from aspen.notifications.core.policy import Failure
+from aspen.notifications.diagnosis import Diagnosis
 from aspen.notifications.sender import Job, Outcome
 
-_INVALID_URL: Final = (
-    "Apprise can't use this URL: use a form such as mailtos://USER:PASSWORD@HOST?to=ADDRESS, "
-    "ntfys://HOST/TOPIC or, for a plain webhook, jsons://HOST/PATH"
-)
+_TEXT: Final = apprise.NotifyFormat.TEXT
 _TEXT_IS_MARKDOWN: Final = frozenset({"Discord", "Guilded", "Mattermost", "Stoat", "Zulip"})
 """The services that render Markdown in what Apprise sends as plain text."""
-
-
-class _Diagnosis(logging.Handler):
-    """Finds out why a delivery fails. Apprise only logs that, in words that may include secrets."""
-
-    reason = "the service didn't accept the message"
-
-    def emit(self, record: logging.LogRecord) -> None:
-        if reason := _explain(sys.exception()):
-            self.reason = reason
-        elif status := re.search(r"error=(\d{3})\b", record.getMessage()):
-            self.reason = f"the server answered with HTTP status {status[1]}"
-
-
-def _explain(error: BaseException | None) -> str | None:
-    match error:
-        case None:
-            return None
-        case smtplib.SMTPAuthenticationError():
-            return "the mail server refused the user name or the password"
-        case smtplib.SMTPRecipientsRefused():
-            return "the mail server refused the recipient"
-        case smtplib.SMTPNotSupportedError():
-            return "the mail server doesn't offer STARTTLS or authentication"
-        case smtplib.SMTPResponseException():
-            return f"the mail server answered with status {error.smtp_code}"
-        case ssl.SSLCertVerificationError():
-            return "the server's certificate isn't trusted"
-        case ssl.SSLError():
-            return "the TLS handshake failed"
-        case socket.gaierror():
-            return "the server's name couldn't be resolved"
-        case TimeoutError():
-            return "the server didn't answer in time"
-        case OSError(errno=int(number)):
-            return f"the server couldn't be reached ({os.strerror(number).lower()})"
-    return _explain(error.__cause__ or error.__context__)
+_TITLE_MARKUP_CHARS: Final = 16
+"""Room for what Apprise puts around a title that becomes part of the body."""
 
 
 def run(job: Job) -> Outcome:
-    # Some URLs can name a local file as a template. The API must give no access to the node's files.
-    asset = apprise.AppriseAsset(
-        app_id="Aspen",
-        app_desc="Aspen",
-        image_url_mask="",
-        image_url_logo="",
-        async_mode=False,
-        allow_path="",
-    )
-    service = apprise.Apprise.instantiate(job.url, asset=asset)
+    service, refusal = urls.load(job.url)
     if service is None:
-        return Outcome(failure=_INVALID_URL)
-    return Outcome(str(service.service_name), None if job.message is None else _deliver(service, job.message))
+        return Outcome(failure=refusal)
+    name = str(service.service_name)
+    if job.message is None:
+        return Outcome(name, refusal)
+    # An earlier version may have stored a URL that would now be refused, and it may work in part.
+    failure = _deliver(service, job.message)
+    if failure is None:
+        return Outcome(name)
+    return Outcome(name, f"{failure.reason}, and {refusal}" if refusal else failure.reason, failure.reach)
 
 
-def _deliver(service: apprise.NotifyBase, message: Message) -> str | None:
-    text = apprise.NotifyFormat.TEXT
-    body = message.body
-    if str(service.service_name) in _TEXT_IS_MARKDOWN and service.resolve_format(text) == text:
-        body = convert_between(text, apprise.NotifyFormat.MARKDOWN, body)  # type: ignore[no-untyped-call]
-    if service.overflow_mode == apprise.OverflowMode.UPSTREAM:  # The service would refuse a long message.
-        service.overflow_mode = apprise.OverflowMode.TRUNCATE
-    diagnosis = _Diagnosis(logging.WARNING)
-    log = logging.getLogger("apprise")
-    log.addHandler(diagnosis)
-    try:
-        is_delivered = apprise.Apprise(service).notify(body, message.title, message.kind, body_format=text)
-    finally:
-        log.removeHandler(diagnosis)
-    return None if is_delivered else diagnosis.reason
+def _deliver(service: Any, message: Message) -> Failure | None:
+    diagnosis = Diagnosis(service)
+    arguments = (_fitting_body(service, message), message.title, message.kind)
+    is_delivered = False
+
+    def send() -> None:
+        nonlocal is_delivered
+        is_delivered = bool(apprise.Apprise(service).notify(*arguments, body_format=_TEXT))
+
+    # If the delivery hangs, this thread can still report how far it has come.
+    sending = threading.Thread(target=send, daemon=True)
+    with urls.listening(diagnosis, logging.DEBUG):
+        sending.start()
+        sending.join(limits.NOTIFICATION_DELIVERY_MS / 1_000)
+    if frame := sys._current_frames().get(sending.ident or 0):
+        diagnosis.on_hanging(traceback.walk_stack(frame))
+    return None if is_delivered else diagnosis.failure()
+
+
+def _fitting_body(service: Any, message: Message) -> str:
+    """Return the longest body that the service takes in one piece, or else the shortest."""
+    bodies = [message.body, *message.shorter_bodies]
+    if str(service.service_name) in _TEXT_IS_MARKDOWN and service.resolve_format(_TEXT) == _TEXT:
+        bodies = [_convert(body, apprise.NotifyFormat.MARKDOWN) for body in bodies]
+    if service.overflow_mode != apprise.OverflowMode.TRUNCATE:  # The URL asks for several parts, or a file.
+        return bodies[0]
+    return next((body for body in bodies if _fits(service, f"{message.title}\n{body}")), bodies[-1])
+
+
+def _fits(service: Any, text: str) -> bool:
+    """Apprise applies the limit both before and after it translates markup into the service's dialect."""
+    markup = service.resolve_format(_TEXT)
+    converted = _convert(text, markup)
+    forms = (converted, service.dialect_convert(converted, markup))
+    size = max(len(form.encode() if service.maxlen_in_bytes else form) for form in forms)
+    has_too_many_lines = 0 < service.body_max_line_count <= text.count("\n")
+    return bool(size + _TITLE_MARKUP_CHARS <= service.body_maxlen) and not has_too_many_lines
+
+
+def _convert(text: str, markup: apprise.NotifyFormat) -> str:
+    return str(convert_between(_TEXT, markup, text))  # type: ignore[no-untyped-call]
+
+
+def _trust_system_cas() -> None:
+    """Add Python's default CAs, which follow `SSL_CERT_FILE`, to the bundle that `requests` loads.
+
+    `requests` takes either one file or one directory. Naming a private CA's file would lose the public CAs.
+    """
+    load = ssl.SSLContext.load_verify_locations
+
+    def load_with_defaults(context: ssl.SSLContext, *arguments: Any, **options: Any) -> None:
+        load(context, *arguments, **options)
+        context.set_default_verify_paths()
+
+    ssl.SSLContext.load_verify_locations = load_with_defaults  # type: ignore[method-assign, assignment]
 
 
 def main() -> None:
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
+    if not os.environ.get("REQUESTS_CA_BUNDLE"):
+        _trust_system_cas()
     with redirect_stdout(sys.stderr):
         outcome = run(job)
     sys.stdout.buffer.write(msgspec.json.encode(outcome))

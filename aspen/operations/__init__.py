@@ -109,6 +109,7 @@ class Exempt(Enum):
     CLUSTER = "the request acts on the members, whose status shows the outcome"
     PACKET = "packets are ordered by their timestamps"
     REGISTRATION = "a registration is kept up by repeating it, and only its owner's counts"
+    TEST = "a repeated test is meant to send another message"
     DYNDNS = "dyndns2 clients send their current address again instead"
 
 

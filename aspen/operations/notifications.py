@@ -25,7 +25,7 @@ class Destination(msgspec.Struct, frozen=True):
     service: str
     """The kind of destination, such as `E-Mail` or `Slack`."""
     failure: str | None
-    """Why the last message couldn't be delivered, or null."""
+    """Why the last message, which may have been a test, couldn't be delivered, or null."""
 
 
 class DestinationList(msgspec.Struct, frozen=True):
@@ -85,9 +85,9 @@ REMOVE_DESTINATION: Final = _notifications(
 TEST_DESTINATION: Final = _notifications(
     "POST /v1/notifications/{name}/test",
     "Send a test message from this node",
-    "The destination. Its `failure` is null if it has accepted the test message.",
+    "The destination. Its `failure` is null if it has accepted the test message. The list shows this too.",
     answer=Destination,
     errors={404: _NOT_FOUND},
     in_path=(_NAME,),
-    idempotency=Exempt.NO_CHANGE,
+    idempotency=Exempt.TEST,
 )

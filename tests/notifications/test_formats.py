@@ -1,10 +1,14 @@
 """What real Apprise delivers, and what is said when it can't."""
 
+import json
+import re
+from urllib.parse import unquote_plus
+
 import pytest
 
 from aspen.notifications import worker
 from aspen.notifications.core.messages import compose
-from aspen.notifications.core.policy import Record, Update
+from aspen.notifications.core.policy import Announced, Record, Update
 from aspen.notifications.sender import Job
 from tests.notifications.examples import problem
 from tests.support.e2e.ports import free_port
@@ -52,6 +56,34 @@ def test_failures_are_explained_without_the_url(webhook, mailbox):
     assert deliver(mailbox.url.replace("insecure", "ssl")) == "the TLS handshake failed"
     refused = deliver(f"json://127.0.0.1:{free_port()}")
     assert refused == "the server couldn't be reached (connection refused)"
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        f"https://discord.com/api/webhooks/{'1' * 18}/{'a' * 68}",
+        "https://hooks.slack.com/services/T000/B000/XXXX?blocks=yes",
+        "tgram://123456789:abcdefg/100",
+        "tgram://123456789:abcdefg/100?format=markdown",
+        "workflow://teams.test/workflow/signature",
+        f"pover://{'u' * 30}@{'t' * 30}",
+        "ntfy://ntfy.test/topic",
+        "mmost://chat.test/token",
+    ],
+)
+def test_long_message_fits_and_counts_the_rest(requests_sent, url):
+    began = [problem(f"new{number}x{'é.' * 100}") for number in range(12)]
+    ended = [Announced((), f"old{number}x{'é.' * 100}") for number in range(12)]
+    message = compose(Update(began, ended, Record(dict.fromkeys(range(12)))), "ns1")
+    assert worker.run(Job(url, message)).failure is None
+    (request,) = requests_sent
+    is_json = "json" in request.headers["Content-Type"]
+    text = str(json.loads(request.body)) if is_json else unquote_plus(request.body)
+    assert "Sent by ns1" in text
+    for kind, rest in (("new", r"see (\d+) more"), ("old", r"(\d+) other problems")):
+        listed = len(set(re.findall(rf"{kind}\d+x", text)))
+        assert listed > 0
+        assert listed + int(re.search(rest, text)[1]) == 12
 
 
 def test_url_cannot_read_a_local_file(webhook, tmp_path):

@@ -13,6 +13,7 @@ from aspen.identity import Identity
 from tests.notifications.pair import running_pair
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
+from tests.support.destinations import store_destination
 from tests.support.real_node import COOKIE, node_in_thread, real_node, url_of
 from tests.support.receivers import SECRET
 from tests.support.waiting import eventually
@@ -102,6 +103,31 @@ async def test_incident_outlasts_a_leader_and_a_failing_destination(tmp_path, we
 
         await second.shutdown()
         await eventually(lambda: any("quorum" in each["message"] for each in webhook.messages))
+
+
+async def test_list_shows_the_last_test_of_any_member(tmp_path, webhook):
+    async with running_pair(tmp_path) as (_, second, observed), NodeClient(url_of(second)) as client:
+        await client.notification_add(webhook.url)
+        observed.is_failing = True
+        await eventually(lambda: webhook.titles)
+        for webhook.status in (504, 200):
+            tested = await client.notification_test("json")
+            assert (tested.failure is None) == (webhook.status == 200)
+            await observed.polls(3)
+            assert await client.notifications() == [tested]
+        assert webhook.titles == [INCIDENT[0], "Aspen: test message"]
+
+
+async def test_url_that_an_earlier_version_stored_keeps_working(tmp_path, webhook):
+    url = f"{webhook.url}?ignored=1"
+    async with real_node(tmp_path) as node, NodeClient(url_of(node)) as client:
+        with pytest.raises(ClientError, match="hyphen"):
+            await client.notification_add(url)
+        await store_destination(node, "old", url=url)
+        assert (await client.notification_add(url)).name == "old"
+        assert (await client.notification_test("old")).failure is None
+        webhook.status = 403
+        assert "403, and the URL's query" in (await client.notification_test("old")).failure
 
 
 async def test_two_voters_are_announced_only_once_the_cluster_has_lost_a_member(tmp_path, webhook):

@@ -4,12 +4,15 @@ import msgspec
 
 from aspen import limits
 from aspen.notifications.core.messages import compose
-from aspen.notifications.core.policy import Record, Schedule
+from aspen.notifications.core.policy import Failure, Record, Schedule
 from tests.notifications.examples import problem
 
 A, B, C = map(problem, "abc")
 NEW = "1 new problem"
 RESOLVED = "1 problem resolved"
+REFUSED = Failure("refused")
+UNKNOWN = Failure("no answer", "unknown")
+PARTIAL = Failure("one has left", "some")
 
 
 class Leader:
@@ -25,12 +28,7 @@ class Leader:
             if update := self.schedule.observe(self.record, problems, silent, self.now_ms):
                 self.message = compose(update, "ns1")
                 attempts[self.now_ms // 1_000] = self.message.title.removeprefix("Aspen: ")
-                if failure:
-                    self.record = Record(self.record.announced, failure)
-                    self.schedule.on_failed(self.now_ms)
-                else:
-                    self.record = update.record
-                    self.schedule.on_delivered(self.now_ms)
+                self.record = self.schedule.conclude(self.record, update, failure, self.now_ms)
             self.now_ms += 10_000
         return attempts
 
@@ -92,9 +90,38 @@ def test_both_stages_stay_open_if_different_members_have_them():
 
 def test_retries_back_off_until_the_destination_works():
     leader = Leader()
-    assert list(leader.sees(1_000, A, failure="refused")) == [60, 70, 90, 130, 210, 370, 670, 970]
+    assert list(leader.sees(1_000, A, failure=REFUSED)) == [60, 70, 90, 130, 210, 370, 670, 970]
     assert leader.sees(1_000) == {1_270: "notifications work again"}
     assert leader.record == Record()
+
+
+def test_partial_delivery_is_not_repeated_by_any_leader():
+    old = Leader()
+    assert old.sees(1_000, A, failure=PARTIAL) == {60: NEW}
+    new = Leader(old.record)
+    assert new.sees(1_000, failure=PARTIAL) == {60: RESOLVED}
+    assert new.record.failure == PARTIAL.reason
+
+
+def test_unknown_outcome_is_repeated_a_few_times():
+    leader = Leader()
+    assert leader.sees(1_000, A, failure=UNKNOWN) == {60: NEW, 120: NEW, 180: NEW}
+    assert list(leader.sees(1_000, failure=UNKNOWN).values()) == [RESOLVED] * 3
+    assert leader.record.failure == UNKNOWN.reason
+
+
+def test_alarm_that_may_have_arrived_gets_its_recovery():
+    leader = Leader()
+    assert leader.sees(70, A, failure=UNKNOWN) == {60: NEW}
+    assert leader.sees(1_000) == {120: NEW, 190: RESOLVED}
+    assert leader.record == Record()
+
+
+def test_refusals_do_not_use_up_the_repeats():
+    leader = Leader()
+    leader.sees(70, A, failure=UNKNOWN)
+    leader.sees(1_000, A, failure=REFUSED)
+    assert list(leader.sees(1_000, A).values()) == [NEW]
 
 
 def test_flood_fits_into_a_message_and_a_setting():
@@ -113,5 +140,7 @@ def test_record_keeps_its_replicated_format():
     leader.sees(100, A)
     announced = {bytes.fromhex("fde15f290636b5bd"): [[1], A.summary]}
     assert msgspec.msgpack.encode(leader.record) == msgspec.msgpack.encode(
-        {"announced": announced, "failure": None}
+        {"announced": announced, "failure": None, "may_have_arrived": False}
     )
+    released = msgspec.msgpack.encode({"announced": announced, "failure": "refused"})
+    assert msgspec.msgpack.decode(released, type=Record) == leader.record.with_failure(REFUSED)

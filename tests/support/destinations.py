@@ -6,8 +6,8 @@ from aspen.notifications.core.policy import Record
 from aspen.notifications.destinations import RECORDS, Destinations
 
 
-async def store_destination(node: Node, name: str, failure: str | None = None) -> None:
-    """Its URL leads nowhere."""
+async def store_destination(node: Node, name: str, failure: str | None = None, url: str = "") -> None:
+    """By default, its URL leads nowhere."""
     destinations = Destinations(node.proposer, node.settings, KeyEncryptor(node.cluster_secrets))
-    _, stored = await destinations.add(f"unusable-{name}", "JSON", name)
+    _, stored = await destinations.add(url or f"unusable-{name}", "JSON", name)
     await node.proposer.propose(RECORDS.put(stored.id, Record(failure=failure)))

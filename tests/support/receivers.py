@@ -3,17 +3,42 @@
 import email
 import email.policy
 import json
+import ssl
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 from aiosmtpd.controller import Controller
+from aiosmtpd.smtp import AuthResult
 
 from tests.support.e2e.ports import free_port
 
 HOST = "127.0.0.1"
 SECRET = "kept-from-everybody"
+LOGIN = "aspen@example.com"
+GONE = "gone@example.com"
+"""The mail server refuses this recipient."""
+
+
+class PrivateCa:
+    """A CA, and the certificate that it has issued for `HOST`."""
+
+    def __init__(self, folder: Path) -> None:
+        self.file = folder / "ca.crt"
+        self.certificate = folder / "server.crt"
+        self.key = folder / "server.key"
+        for options in (
+            "-subj /CN=CA -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
+            "-subj /CN=server -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key "
+            f"-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{HOST}",
+        ):
+            command = f"openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 {options}"
+            subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+        self.server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.server_context.load_cert_chain(self.certificate, self.key)
 
 
 class Webhook(HTTPServer):
@@ -22,6 +47,7 @@ class Webhook(HTTPServer):
         self.address = f"{HOST}:{self.server_port}"
         self.url = f"json://{self.address}/{SECRET}"
         self.status = 200
+        self.paths = []
         self.messages = []
 
     @property
@@ -32,6 +58,7 @@ class Webhook(HTTPServer):
 class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.paths.append(self.path)
         status = self.server.status
         if status == 200:
             self.server.messages.append(message)
@@ -53,14 +80,23 @@ class Mailbox:
     def titles(self) -> list[str]:
         return [message["Subject"] for message in self.messages]
 
+    async def handle_RCPT(self, _server, _session, envelope, address, _options) -> str:  # noqa: N802
+        if address == GONE:
+            return "550 No such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+
     async def handle_DATA(self, _server, _session, envelope) -> str:  # noqa: N802
         self.messages.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
         return "250 OK"
 
 
 @contextmanager
-def running_webhook() -> Iterator[Webhook]:
+def running_webhook(ca: PrivateCa | None = None) -> Iterator[Webhook]:
     with Webhook() as server:
+        if ca is not None:
+            server.socket = ca.server_context.wrap_socket(server.socket, server_side=True)
+            server.url = server.url.replace("json", "jsons", 1)
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield server
@@ -68,10 +104,23 @@ def running_webhook() -> Iterator[Webhook]:
             server.shutdown()
 
 
+def _authenticate(_server, _session, _envelope, _mechanism, given) -> AuthResult:
+    return AuthResult(
+        success=(given.login, given.password) == (LOGIN.encode(), SECRET.encode()), handled=False
+    )
+
+
 @contextmanager
-def running_mail_server() -> Iterator[Mailbox]:
+def running_mail_server(ca: PrivateCa | None = None) -> Iterator[Mailbox]:
+    """With a CA, the server requires STARTTLS and a login."""
     mailbox = Mailbox()
-    server = Controller(mailbox, HOST, mailbox.port, server_hostname="mail.test", ready_timeout=30)
+    options = {"server_hostname": "mail.test", "ready_timeout": 30}
+    if ca is not None:
+        options |= {"tls_context": ca.server_context, "require_starttls": True}
+        options |= {"authenticator": _authenticate, "auth_required": True}
+        login = f"{LOGIN.replace('@', '%40')}:{SECRET}"
+        mailbox.url = f"mailtos://{login}@{HOST}:{mailbox.port}?from={LOGIN}&to=ops@example.com"
+    server = Controller(mailbox, HOST, mailbox.port, **options)
     server.start()
     try:
         yield mailbox

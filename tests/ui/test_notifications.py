@@ -1,6 +1,9 @@
 """A browser test of the destinations of notifications."""
 
+from urllib.parse import urljoin
+
 import pytest
+from playwright.sync_api import expect
 
 from tests.support.e2e.browser import button, link, look, shows, visit
 from tests.support.receivers import SECRET, running_webhook
@@ -21,8 +24,22 @@ def test_destination_is_added_tested_and_removed(page):
         look(page, "notifications-add")
         dialog.get_by_label("Name").fill("on-call")
         button(dialog, "Add").click()
+        shows(page, "Added on-call.")
+        button(page, "Add destination…").click()
+        dialog.get_by_label("URL").fill(webhook.url)
+        button(dialog, "Add").click()
+        shows(page, "The destination on-call already has this URL")
+        button(dialog, "Cancel").click()
+
+        failure = page.get_by_role("cell", name="HTTP status 403")
+        webhook.status = 403
+        assert page.request.post(urljoin(page.url, "/v1/notifications/on-call/test")).ok
+        expect(failure).to_be_visible()
+        look(page, "notifications-failing")
+        webhook.status = 200
         button(page, "Test on-call").click()
         shows(page, "Delivered a test message to on-call.")
+        expect(failure).to_be_hidden()
         assert "Aspen: test message" in webhook.titles
         assert SECRET not in page.content()
         look(page, "notifications")

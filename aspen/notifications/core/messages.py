@@ -7,7 +7,7 @@ reasons go into the body, which the sender escapes for the destination's format.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Final, Literal
 
@@ -29,12 +29,14 @@ class Message(msgspec.Struct, frozen=True):
     kind: Kind
     title: str
     body: str
+    shorter_bodies: tuple[str, ...] = ()
+    """For services with less room, the longest first. Each says what it leaves out."""
 
 
 def compose(update: Update, sender: str) -> Message:
     if not update.began and not update.ended:
         text = "This destination was failing, so it may have missed problems that are over by now."
-        return _message("info", "notifications work again", [text], sender)
+        return _message("info", "notifications work again", sender, [text])
     kind: Kind = "success"
     counts = []
     if update.began:
@@ -44,37 +46,43 @@ def compose(update: Update, sender: str) -> Message:
         counts.append(f"{_count(len(update.ended), 'problem')} resolved")
     if remaining := len(update.record.announced) - len(update.began):
         counts.append(f"{remaining} still open")
-    return _message(kind, ", ".join(counts), list(_paragraphs(update)), sender)
+    most = limits.NOTIFICATION_LISTED_PROBLEMS
+    brief = (_paragraphs(update, listed, has_details=False) for listed in range(most, -1, -1))
+    return _message(kind, ", ".join(counts), sender, _paragraphs(update, most, has_details=True), *brief)
 
 
 def compose_test(sender: str) -> Message:
-    return _message("info", "test message", ["Problems and recoveries will be reported here."], sender)
+    return _message("info", "test message", sender, ["Problems and recoveries will be reported here."])
 
 
-def _message(kind: Kind, title: str, paragraphs: list[str], sender: str) -> Message:
-    return Message(kind, f"Aspen: {title}", "\n\n".join([*paragraphs, f"Sent by {_as_text(sender)}."]))
+def _message(kind: Kind, title: str, sender: str, *versions: Iterable[str]) -> Message:
+    bodies = ("\n\n".join([*paragraphs, f"Sent by {_as_text(sender)}."]) for paragraphs in versions)
+    body, *shorter = dict.fromkeys(bodies)
+    return Message(kind, f"Aspen: {title}", body, tuple(shorter))
 
 
-def _paragraphs(update: Update) -> Iterator[str]:
-    began = update.began[: limits.NOTIFICATION_LISTED_PROBLEMS]
-    yield from map(_describe, began)
+def _paragraphs(update: Update, listed: int, *, has_details: bool) -> Iterator[str]:
+    began = update.began[:listed]
+    yield from map(_describe if has_details else _headline, began)
     if omitted := len(update.began) - len(began):
         yield f"Run `aspen problems` to see {omitted} more."
-    ended = [each.summary for each in update.ended if each.summary][: limits.NOTIFICATION_LISTED_PROBLEMS]
+    elif began and not has_details:
+        yield "Run `aspen problems` to see the details."
+    ended = [each.summary for each in update.ended if each.summary][:listed]
     yield from (f"Resolved: {_as_text(summary)}" for summary in ended)
     if omitted := len(update.ended) - len(ended):
         yield f"Resolved: {_count(omitted, 'other problem')}."
 
 
+def _headline(problem: ClusterProblem) -> str:
+    return _as_text(f"{problem.severity.capitalize()}: {problem.summary}")
+
+
 def _describe(problem: ClusterProblem) -> str:
     since = datetime.fromtimestamp(problem.since_ms / 1_000, UTC)
     members = ", ".join(member.name or f"node {member.node_id}" for member in problem.members)
-    lines = (
-        f"{problem.severity.capitalize()}: {problem.summary}",
-        f"Since {since:%Y-%m-%d %H:%M} UTC" + (f", on {members}." if members else "."),
-        problem.remedy,
-    )
-    return "\n".join(map(_as_text, lines))
+    place = f"Since {since:%Y-%m-%d %H:%M} UTC" + (f", on {members}." if members else ".")
+    return "\n".join((_headline(problem), _as_text(place), _as_text(problem.remedy)))
 
 
 def _as_text(text: str) -> str:

@@ -4,6 +4,10 @@ There is no queue of messages. Each destination has a `Record` of the problems t
 and a message is the difference between that record and the present. The record changes only after a delivery.
 A retry is therefore never out of date, and a new leader that has the record repeats nothing.
 
+A delivery can fail although the message arrives. If some recipients have got it, it counts as delivered. If
+that is unknown, the same message is repeated a few times and then counts as delivered, so that the end of its
+problems is still reported. Only a message that has certainly reached nobody is retried without end.
+
 A change counts once the observer itself has seen it last for a minute. That also applies to the end of a
 problem, because a member that has just restarted or become the leader needs time to find its problems again.
 
@@ -15,12 +19,22 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from typing import Literal
 
 import msgspec
 
 from aspen import limits
 from aspen.operations.problems import ClusterProblem, ProblemSubject
 from aspen.problems.codes import EARLIER_STAGES
+
+Reach = Literal["nobody", "some", "unknown"]
+"""Who has got a message whose delivery failed."""
+
+
+@dataclass(frozen=True)
+class Failure:
+    reason: str
+    reach: Reach = "nobody"
 
 
 class Announced(msgspec.Struct, frozen=True, array_like=True):
@@ -37,6 +51,13 @@ class Record(msgspec.Struct, frozen=True):
     announced: dict[bytes, Announced] = {}
     failure: str | None = None
     """Why the last delivery failed."""
+    may_have_arrived: bool = False
+    """True if that message may have reached somebody. Version 0.5.0 ignores this."""
+
+    def with_failure(self, failure: Failure | None) -> Record:
+        if failure is None:
+            return Record(self.announced)
+        return Record(self.announced, failure.reason, failure.reach != "nobody")
 
 
 @dataclass(frozen=True)
@@ -58,6 +79,8 @@ class Schedule:
         """When each change will have lasted long enough, by the problem's key and whether it is present."""
         self._next_message_ms = now_ms
         self._retry_ms: int = limits.NOTIFICATION_RETRY_MS
+        self._doubtful: list[Update] = []
+        """The message to repeat, once for each of its attempts whose outcome is unknown."""
 
     def observe(
         self, record: Record, problems: Iterable[ClusterProblem], silent: Collection[int], now_ms: int
@@ -76,6 +99,8 @@ class Schedule:
         ]
         lasted_at_ms = now_ms + limits.NOTIFICATION_LASTING_MS
         self._due_ms = {change: self._due_ms.get(change, lasted_at_ms) for change in changes}
+        if self._doubtful and now_ms >= self._next_message_ms:
+            return self._doubtful[0]
         if not self._is_time(record, now_ms):
             return None
         due = [key for (key, _), due_ms in self._due_ms.items() if due_ms <= now_ms]
@@ -88,17 +113,25 @@ class Schedule:
             return False
         if not self._due_ms:
             # Only a message can show that a failing destination works again.
-            return record.failure is not None and now_ms >= self._started_ms + limits.NOTIFICATION_LASTING_MS
+            is_cut_off = record.failure is not None and not record.may_have_arrived
+            return is_cut_off and now_ms >= self._started_ms + limits.NOTIFICATION_LASTING_MS
         group_ends_ms = min(self._due_ms.values()) + limits.NOTIFICATION_GROUP_MS
         return all(due_ms <= now_ms for due_ms in self._due_ms.values() if due_ms <= group_ends_ms)
 
-    def on_delivered(self, now_ms: int) -> None:
+    def conclude(self, record: Record, update: Update, failure: Failure | None, now_ms: int) -> Record:
+        """Take the result of an attempt to deliver `update`, and return the destination's next record."""
+        if failure is not None and failure.reach == "nobody":
+            self._next_message_ms = now_ms + self._retry_ms
+            self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
+            return record.with_failure(failure)
         self._next_message_ms = now_ms + limits.NOTIFICATION_INTERVAL_MS
         self._retry_ms = limits.NOTIFICATION_RETRY_MS
-
-    def on_failed(self, now_ms: int) -> None:
-        self._next_message_ms = now_ms + self._retry_ms
-        self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
+        if failure is not None and failure.reach == "unknown":
+            self._doubtful.append(update)
+            if len(self._doubtful) < limits.NOTIFICATION_DOUBTFUL_ATTEMPTS:
+                return record.with_failure(failure)
+        self._doubtful.clear()
+        return update.record.with_failure(failure)
 
 
 def _key(code: str, subject: ProblemSubject) -> bytes:

@@ -2,8 +2,9 @@
 
 import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import { emptyState, h, loadingState, show, table } from "../dom.js";
+import { emptyState, h, loadingState, redraw, show, table } from "../dom.js";
 import { field, fieldError, input } from "../form.js";
 import { toSentence } from "../format.js";
 
@@ -18,7 +19,7 @@ const COLUMNS = [
   ["Actions", "act"],
 ];
 const EXAMPLES = [
-  ["Mail", "mailtos://USER:PASSWORD@HOST?to=ADDRESS"],
+  ["Mail", "mailtos://USER:PASSWORD@HOST?from=ADDRESS&to=ADDRESS"],
   ["ntfy", "ntfys://HOST/TOPIC"],
   ["Telegram", "tgram://BOT_TOKEN/CHAT_ID"],
   ["Webhook", "jsons://HOST/PATH"],
@@ -28,15 +29,21 @@ const EXAMPLES = [
  * @param {HTMLElement} root
  * @param {{signal: AbortSignal, buttons: HTMLElement}} context
  */
-export async function mount(root, { signal, buttons }) {
+export function mount(root, { signal, buttons }) {
   const create = button("Add destination…", add, { class: "primary" });
   show(buttons, create);
-  show(root, loadingState());
+  const list = h("div", null, loadingState());
+  show(root, list);
+  const read = async () => (await json(ROUTE, { signal })).destinations;
+  const load = keepCurrent(list, { what: "the destinations", read, draw, signal });
 
-  async function load() {
-    const rows = (await json(ROUTE, { signal })).destinations.map(cells);
-    if (rows.length) show(root, table("Destinations", COLUMNS, rows), h("p", { class: "note" }, PURPOSE));
-    else show(root, emptyState("No destinations yet", PURPOSE));
+  /** @param {Destination[]} destinations */
+  function draw(destinations) {
+    redraw(list, destinations, () =>
+      destinations.length
+        ? [table("Destinations", COLUMNS, destinations.map(cells)), h("p", { class: "note" }, PURPOSE)]
+        : emptyState("No destinations yet", PURPOSE),
+    );
   }
 
   /** @param {Destination} destination */
@@ -61,13 +68,19 @@ export async function mount(root, { signal, buttons }) {
     const name = input({ placeholder: "on-call" });
     const examples = EXAMPLES.map(([kind, example]) => h("div", null, `${kind}: `, h("code", null, example)));
     const content = [
-      field("URL", url, "Any Apprise URL, or that of a Slack or Discord webhook. It is never shown again."),
-      h("div", { class: "note" }, examples),
+      field("URL", url, "One of these forms, or a Slack or Discord webhook's URL. It is never shown again."),
+      h("div", { class: "note" }, examples, "In USER and PASSWORD, write %40 for @."),
       field("Name", name, "Optional. By default, the destination is named after its service."),
     ];
-    const run = () => {
+    const run = async () => {
       if (!url.value.trim()) throw fieldError(url, "Enter a URL");
-      return send("POST", ROUTE, { url: url.value, name: name.value.trim() }, { repeatable: true });
+      const before = (await json(ROUTE)).destinations;
+      const body = { url: url.value, name: name.value.trim() };
+      const added = await send("POST", ROUTE, body, { repeatable: true });
+      if (before.some((each) => each.name === added.name)) {
+        throw fieldError(url, `The destination ${added.name} already has this URL`);
+      }
+      return added;
     };
     const added = await dialog("Add a destination", content, { action: "Add", run, signal });
     if (added) await finish(`Added ${added.name}. Test it to see that messages arrive.`);
@@ -76,6 +89,7 @@ export async function mount(root, { signal, buttons }) {
   /** @param {string} name */
   async function test(name) {
     const { failure } = await send("POST", `${ROUTE}/${name}/test`);
+    await load();
     if (failure) notify(`The test of ${name} failed. ${toSentence(failure)}`, { kind: "warn" });
     else notify(`Delivered a test message to ${name}.`);
   }
@@ -87,6 +101,4 @@ export async function mount(root, { signal, buttons }) {
     const options = { action: "Remove destination", danger: true, run, signal };
     if (await dialog(`Remove ${name}?`, effect, options)) await finish(`Removed ${name}.`);
   }
-
-  await load();
 }
