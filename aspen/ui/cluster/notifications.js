@@ -74,6 +74,7 @@ export function mount(root, { signal, buttons }) {
     ];
     const run = async () => {
       if (!url.value.trim()) throw fieldError(url, "Enter a URL");
+      /** @type {Destination[]} */
       const before = (await json(ROUTE)).destinations;
       const body = { url: url.value, name: name.value.trim() };
       const added = await send("POST", ROUTE, body, { repeatable: true });
