@@ -25,7 +25,7 @@ def find_subject(caller: Caller, kind: str, name: str) -> Subject:
     if kind == "records":
         apex, view = zone_name_from_text(name)
         # This covers the variants, of which a mere reader may not be allowed to know.
-        caller.require_access(zone_resource(apex, view), write=True)
+        caller.require_record_access(apex, (), view)
         return Subject(Aspect.RECORDS, CONSUMER_CONFIGS.prefix, apex, view)
     if kind in ("zone", "signing"):
         apex = apex_from_text(name)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.operations import TEXT, Body, Idempotency, Operation, Parameter, Permission, zones
+from aspen.operations.conditions import IF_UNCHANGED
 
 _ROUTES: Final = "aspen.zones.routes.bulk:"
 _REPLACEMENT: Final = "aspen.zones.bulk.address_replacement:"
@@ -26,6 +27,7 @@ PASTE: Final = Operation(
         Parameter("replace", "Replace the records that have the same name and type.", bool, default=False),
         Parameter("ptr", "Change the PTR records of the addresses too.", bool, default=False),
         zones.PUBLISH,
+        IF_UNCHANGED,
     ),
     body=Body({zones.ZONE_FILE_MEDIA_TYPE: TEXT}, max_bytes=limits.PASTE_BYTES),
     in_path=zones.CHANGE.in_path,

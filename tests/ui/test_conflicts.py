@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-from playwright.sync_api import Locator, Page
+from playwright.sync_api import Locator, Page, expect
 
 from tests.support import REPOSITORY
-from tests.support.e2e.browser import WIDE, api, button, opened, shows, ui, visit
-from tests.support.e2e.cluster import NodeProcess, running
+from tests.support.e2e.browser import WIDE, api, button, choose, look, opened, shows, token, ui, visit, zone
+from tests.support.e2e.cluster import HOST, NodeProcess, running
 
 pytestmark = pytest.mark.slow
 
@@ -87,13 +87,198 @@ def delete_view(page, node):
     return Race(in_dialog(page, "Delete view"), getter(node, "/v1/views/deleted"))
 
 
+def forward(node: NodeProcess, suffix: str, server: str) -> None:
+    api(node, "POST", "/v1/forwards", {"suffix": suffix, "servers": [server]})
+
+
+@case("zones/forwarding.js:edit")
+def edit_rule(page, node):
+    forward(node, "edited.corp", "127.0.0.10")
+    visit(page, "zones/forwarding")
+    button(page, "Edit edited.corp").click()
+    page.get_by_label("Servers").fill("127.0.0.11")
+    forward(node, "edited.corp", "127.0.0.12")
+    return Race(in_dialog(page, "Save"), getter(node, "/v1/forwards"))
+
+
+@case("zones/forwarding.js:remove")
+def delete_rule(page, node):
+    forward(node, "deleted.corp", "127.0.0.10")
+    visit(page, "zones/forwarding")
+    button(page, "Delete deleted.corp").click()
+    forward(node, "deleted.corp", "127.0.0.12")
+    return Race(in_dialog(page, "Delete rule"), getter(node, "/v1/forwards"))
+
+
 # Access
+
+
+@case("cluster/access.js:editToken")
+def edit_token(page, node):
+    token(node, "edited", read=["cluster", "packets"])
+    visit(page, "access")
+    button(page, "Edit edited").click()
+    page.get_by_label("Read all zones").check()
+    api(node, "PATCH", "/v1/tokens/edited", {"read": ["cluster"]})
+    return Race(in_dialog(page, "Save"), getter(node, "/v1/tokens"))
+
+
+@case("cluster/access.js:deleteButton")
+def remove_tsig_key_that_a_zone_has_begun_to_use(page, node):
+    api(node, "PUT", "/v1/tsig-keys/spare", {})
+    zone(node, "keyed.example")
+    visit(page, "access")
+    button(page, "Remove spare").click()
+    api(node, "PATCH", "/v1/zones/keyed.example", {"settings": {"transfer_keys": ["spare"]}})
+    return Race(in_dialog(page, "Remove spare"), getter(node, "/v1/tsig-keys"))
+
+
+def open_grant(page: Page, node: NodeProcess, group: str, action: str) -> None:
+    """Open a dialog of a new grant, and then take one of its permissions away."""
+    api(node, "PUT", f"/v1/grants/group:{group}", {"read": ["cluster", "packets"]})
+    visit(page, "access")
+    choose(page, f"Actions for group {group}", action)
+    page.get_by_role("dialog").wait_for()
+    api(node, "PUT", f"/v1/grants/group:{group}", {"read": ["cluster"]})
+
+
+@case("access/users.js:edit")
+def edit_grant(page, node):
+    open_grant(page, node, "edited", "Edit")
+    page.get_by_label("Read all zones").check()
+    return Race(in_dialog(page, "Save"), getter(node, "/v1/grants"))
+
+
+@case("access/users.js:revoke")
+def revoke_grant(page, node):
+    open_grant(page, node, "revoked", "Revoke")
+    return Race(in_dialog(page, "Revoke"), getter(node, "/v1/grants"))
 
 
 # Health checks
 
 
+def put_check(node: NodeProcess, service: str, address: str) -> Callable[[], object]:
+    """Store a check, and return the function that reads it."""
+    api(node, "PUT", f"/v1/checks/{service}", {"check": f"tcp:{node.dns_port}", "addresses": [address]})
+    return lambda: api(node, "GET", f"/v1/checks/{service}")["config"]
+
+
+def set_www(node: NodeProcess, name: str, /, **change: object) -> Callable[[], object]:
+    """Change the RRset `www A`, and return the function that reads the zone's records."""
+    path = f"/v1/zones/{name}/records"
+    api(node, "POST", path, {"changes": [{"op": "set", "name": "www", "type": "A", **change}]})
+    return getter(node, path)
+
+
+@case("services/check_changes.js:editCheck", "services/check_changes.js:editAndReview")
+def edit_check(page, node):
+    put_check(node, "edited", "127.0.43.1")
+    visit(page, "services/edited")
+    button(page, "Edit").click()
+    page.get_by_label("Addresses", exact=True).fill("127.0.43.2")
+    in_dialog(page, "Review").click()
+    return Race(in_dialog(page, "Save"), put_check(node, "edited", "127.0.43.3"))
+
+
+@case("services/check_changes.js:endCheck")
+def end_check(page, node):
+    put_check(node, "ended", "127.0.43.1")
+    visit(page, "services/ended")
+    button(page, "End check").click()
+    in_dialog(page, "End check").wait_for()
+    return Race(in_dialog(page, "End check"), put_check(node, "ended", "127.0.43.3"))
+
+
+@case("services/check_changes.js:failOver")
+def fail_over(page, node):
+    zone(node, "failover.example", ("www", "A", HOST))
+    visit(page, "zones/failover.example")
+    button(page, f"Edit www A {HOST}").click()
+    button(page, "Fail over").click()
+    page.get_by_label("Health check").fill(f"tcp:{node.dns_port}")
+    page.get_by_text("More options").click()
+    page.get_by_label("Interval").fill("0.2")
+    page.get_by_label("Timeout").fill("0.2")
+    in_dialog(page, "Review").click()
+    in_dialog(page, "Save").wait_for()
+    records = set_www(node, "failover.example", data=["127.0.43.2"])
+    check = "/v1/checks/www-failover-example"
+    return Race(in_dialog(page, "Save"), lambda: (records(), node.request("GET", check).status))
+
+
 # Zones
+
+
+@case("zones/settings.js:editor")
+def edit_zone_settings(page, node):
+    zone(node, "settings.example")
+    visit(page, "zones/settings.example/settings")
+    page.get_by_label("Default TTL").fill("60")
+    api(node, "PATCH", "/v1/zones/settings.example", {"settings": {"default_ttl_s": 120}})
+    return Race(button(page, "Save 1 change"), getter(node, "/v1/zones/settings.example"))
+
+
+@case("zones/menu.js:importFile")
+def import_file(page, node):
+    zone(node, "import.example", ("www", "A", "192.0.2.1"))
+    text = node.request("GET", "/v1/zones/import.example/export").body.replace(b"www", b"web")
+    visit(page, "zones/import.example")
+    choose(page, "Actions", "Import zone file")
+    page.get_by_label("Zone file").set_input_files({"name": "db", "mimeType": "text/dns", "buffer": text})
+    shows(page, "1 record to add")
+    read = set_www(node, "import.example", op="comment", comments=[{"content": "Keep this."}])
+    return Race(in_dialog(page, "Import"), read)
+
+
+def preview_paste(page: Page, node: NodeProcess, name: str) -> None:
+    """Paste a new address for `www`, with a token that may change nothing else."""
+    zone(node, name, ("www", "A", "192.0.2.1"))
+    secret = token(node, name.replace(".", "-"), write=[f"zone:{name}"], only=[f"www.{name} A"])
+    visit(page, f"zones/{name}", secret)
+    choose(page, "Actions", "Paste records")
+    page.get_by_label("Replace the records").check()
+    page.get_by_role("textbox", name="Records").fill("www A 192.0.2.2")
+    shows(page, "1 record to add")
+
+
+@case("zones/bulk.js:pasteRecords")
+def paste(page, node):
+    preview_paste(page, node, "paste.example")
+    return Race(in_dialog(page, "Add records"), set_www(node, "paste.example", data=["192.0.2.3"]))
+
+
+@case("zones/bulk.js:replaceAddress")
+def replace_address(page, node):
+    zone(node, "replace.example", ("www", "A", "198.51.100.71"))
+    button(page, "Replace address").click()
+    page.get_by_label("Old address").fill("198.51.100.71")
+    page.get_by_label("New address").fill("198.51.100.72")
+    shows(page, "1 record in 1 zone to change")
+    read = set_www(node, "replace.example", name="web", data=["198.51.100.71"])
+    return Race(in_dialog(page, "Replace"), read, "Some zones still have the address")
+
+
+@case("zones/menu.js:deleteZone")
+def delete_zone(page, node):
+    zone(node, "deleted.example")
+    visit(page, "zones/deleted.example")
+    choose(page, "Actions", "Delete")
+    page.get_by_label("to confirm").fill("deleted.example")
+    return Race(in_dialog(page, "Delete zone"), set_www(node, "deleted.example", data=["192.0.2.3"]))
+
+
+@case("zones/menu.js:deleteVariant")
+def delete_variant(page, node):
+    api(node, "PUT", "/v1/views/office", {})
+    zone(node, "variant.example")
+    set_www(node, "variant.example..office", data=["10.0.0.1"])
+    visit(page, "zones/variant.example..office")
+    choose(page, "Actions", "Delete variant")
+    in_dialog(page, "Delete variant").wait_for()
+    return Race(
+        in_dialog(page, "Delete variant"), set_www(node, "variant.example..office", data=["10.0.0.2"])
+    )
 
 
 # Records, secondaries and signing
@@ -119,6 +304,108 @@ def test_form_shows_a_conflict_and_keeps_the_other_change(browser, ui_node, prep
         race.submit.click()
         shows(page, race.message)
         assert race.read() == theirs
+
+
+def test_only_the_edited_field_is_saved_and_the_list_follows(page, ui_node):
+    name = f"merged{page.viewport_size['width']}"
+    token(ui_node, name, read=["cluster", "packets"], write=["zone:*"])
+    visit(page, "access")
+    button(page, f"Edit {name}").click()
+    page.get_by_label("Expires").select_option("In 1 day")
+    api(ui_node, "PATCH", f"/v1/tokens/{name}", {"read": ["cluster"]})
+    expect(page.locator("tr", has_text=name)).not_to_contain_text("packets")
+    in_dialog(page, "Save").click()
+    shows(page, f"Saved {name}.")
+    (stored,) = (each for each in api(ui_node, "GET", "/v1/tokens")["tokens"] if each["name"] == name)
+    assert stored["read"] == ["cluster"]
+    assert stored["expires_s"] > 0
+
+
+def test_user_may_overwrite_after_seeing_the_conflict(page, ui_node):
+    name = f"insisted{page.viewport_size['width']}.example"
+    zone(ui_node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Allow queries from").fill("10.1.0.0/16")
+    theirs = {"query_acl": ["10.2.0.0/16"], "default_ttl_s": 77}
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": theirs})
+    expect(page.get_by_label("Default TTL")).to_have_value("77")
+    button(page, "Save 1 change").click()
+    expect(page.get_by_label("Their change")).to_contain_text("Allow queries from: 10.2.0.0/16")
+    look(page, "conflict")
+    in_dialog(page, "Overwrite").click()
+    shows(page, "Saved 1 change.")
+    look(page, "conflict-saved")
+    settings = api(ui_node, "GET", f"/v1/zones/{name}")["settings"]
+    assert (settings["query_acl"], settings["default_ttl_s"]) == (["10.1.0.0/16"], 77)
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_change_between_the_read_and_the_write_is_a_conflict(page, ui_node):
+    forward(ui_node, "late.corp", "127.0.0.10")
+    visit(page, "zones/forwarding")
+    button(page, "Edit late.corp").click()
+    page.get_by_label("Servers").fill("127.0.0.11")
+
+    def overtake(route):
+        forward(ui_node, "late.corp", "127.0.0.12")
+        route.continue_()
+
+    page.route(re.compile("if_unchanged"), overtake)
+    in_dialog(page, "Save").click()
+    expect(page.get_by_label("Their change")).to_contain_text("127.0.0.12")
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_paste_ignores_a_change_to_another_name(page, ui_node):
+    preview_paste(page, ui_node, "busy.example")
+    set_www(ui_node, "busy.example", name="other", data=["192.0.2.3"])
+    in_dialog(page, "Add records").click()
+    shows(page, "Added 1 record and removed 1.")
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_save_continues_after_leaving_the_page(page, ui_node):
+    zone(ui_node, "left.example", ("www", "A", "192.0.2.1"))
+    visit(page, "zones/left.example")
+    held = []
+    page.route(re.compile("/v1/dry-run/"), lambda route: held.append(route))
+    button(page, "Edit www A 192.0.2.1").click()
+    page.keyboard.press("Control+a")
+    page.keyboard.type("192.0.2.2")
+    button(page, "Save 1 change").click()
+    visit(page, "services")
+    shows(page, "DNS returns all instances")
+    page.unroute_all()
+    shows(page, "Saved 1 change.")
+    (stored,) = api(ui_node, "GET", "/v1/zones/left.example/records?name=www")["records"]
+    assert stored["data"] == ["192.0.2.2"]
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_double_click_acts_once(page, ui_node):
+    for instance in ("a", "b"):
+        api(ui_node, "PUT", f"/v1/kv/aspen/services/twice/{instance}", {"addresses": ["192.0.2.7"]})
+    visit(page, "services?q=twice")
+    button(page, "Drain twice a").click()
+    undrain = button(page, "Undrain twice a")
+    undrain.hover()
+    page.mouse.down(click_count=2)
+    page.mouse.up(click_count=2)
+    assert undrain.get_attribute("aria-busy") is None
+    button(page, "Drain twice b").click()
+    shows(page, "Drain the last healthy instance")
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_hidden_tab_catches_up(page, ui_node):
+    script = """hidden => {
+        Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+    }"""
+    page.evaluate(script, True)
+    zone(ui_node, "meanwhile.example")
+    page.evaluate(script, False)
+    shows(page, "meanwhile.example")
 
 
 def find_forms() -> set[str]:

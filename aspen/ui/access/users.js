@@ -1,13 +1,15 @@
 // The section of the Access page that gives permissions to single sign-on users and groups.
 
-import { json, send } from "../api.js";
+import { json } from "../api.js";
 import { button, notify } from "../changes.js";
 import { section } from "../cluster/access.js";
-import { describeResource, permissionsField } from "../cluster/grants.js";
+import { describeResource, PERMISSION_LABELS, permissionsField, sortedPermissions } from "../cluster/grants.js";
+import { keepCurrent } from "../current.js";
 import { dialog, menuButton } from "../dialog.js";
-import { emptyState, errorState, h, loadingState, note, show, table } from "../dom.js";
+import { emptyState, h, loadingState, note, redraw, show, table } from "../dom.js";
 import { field, fieldError, input, labelledCheck, select } from "../form.js";
 import { identity } from "../rights.js";
+import { save } from "../save.js";
 import { allZones } from "../zones/list.js";
 
 const COLUMNS = [
@@ -21,6 +23,21 @@ const SSO_OFF =
   "Single sign-on is off on this node. To turn it on, add an [sso] section to its configuration.";
 
 const grantPath = (subject) => `/v1/grants/${encodeURIComponent(subject)}`;
+const accessOf = (grant) => ({ ...sortedPermissions(grant), admin: Boolean(grant.admin) });
+
+/** Change the access of a user or group from `seen` to `edited`. See `save`. */
+function saveGrant(subject, seen, edited) {
+  const read = async () => {
+    const grant = (await json("/v1/grants")).grants.find((each) => each.subject === subject);
+    return grant && accessOf(grant);
+  };
+  const labels = { ...PERMISSION_LABELS, admin: "Administrator" };
+  return save({ kind: "grant", name: subject, read, labels }, seen, edited, (send, changes, current) =>
+    edited
+      ? send("PUT", grantPath(subject), { ...current, ...changes }, { repeatable: true })
+      : send("DELETE", grantPath(subject), undefined, { allowedStatuses: [404], repeatable: true }),
+  );
+}
 
 /** Split a subject, such as "group:web", into its kind and its name. */
 function parseSubject(subject) {
@@ -48,19 +65,16 @@ function describeAccess({ read, write, admin, warnings = [] }) {
 export function mount(root, { signal }) {
   const list = h("div", null, loadingState());
   const addButton = button("Grant access…", () => edit());
-  let grants = [];
   show(root, section("Users and groups", PURPOSE, addButton, list));
 
-  async function load() {
-    try {
-      const response = await json("/v1/grants", { signal });
-      grants = response.grants;
-      const rows = grants.map(cells);
-      const content = rows.length ? table("Users and groups", COLUMNS, rows) : emptyState("No grants yet");
-      show(list, content, !response.sso_enabled && note(SSO_OFF));
-    } catch (error) {
-      show(list, errorState("Could not load users and groups", error, load));
-    }
+  const read = () => json("/v1/grants", { signal });
+  const load = keepCurrent(list, { what: "users and groups", read, draw, signal });
+
+  function draw({ grants, sso_enabled: isSsoEnabled }) {
+    redraw(list, [grants, isSsoEnabled], () => [
+      grants.length ? table("Users and groups", COLUMNS, grants.map(cells)) : emptyState("No grants yet"),
+      !isSsoEnabled && note(SSO_OFF),
+    ]);
   }
 
   function cells(grant) {
@@ -95,22 +109,23 @@ export function mount(root, { signal }) {
     ];
     const run = () => {
       const subject = grant?.subject ?? `${kind.value.toLowerCase()}:${name.value.trim()}`;
-      if (!grant && grants.some((other) => other.subject === subject))
-        throw fieldError(name, "This name already has a grant. Edit it instead");
-      const { read, write } = admin.checked ? {} : permissions.getValue();
-      return send("PUT", grantPath(subject), { read, write, admin: admin.checked }, { repeatable: true });
+      const edited = accessOf(admin.checked ? { admin: true } : permissions.getValue());
+      return saveGrant(subject, grant ? accessOf(grant) : null, edited).catch((error) => {
+        throw error.code === "exists" ? fieldError(name, "This name already has a grant. Edit it instead") : error;
+      });
     };
     const title = grant ? `Permissions of ${parseSubject(grant.subject).name}` : "Grant access";
     const saved = await dialog(title, content, { action: "Save", run, signal });
-    await load(); // Reload even after Cancel, because a failed request may have been applied.
+    if (!saved) return;
+    await load();
     addButton.focus();
-    if (saved) notify(`Saved the permissions of ${parseSubject(saved.subject).name}.`);
+    notify(`Saved the permissions of ${parseSubject(saved.subject).name}.`);
   }
 
-  async function revoke({ subject }) {
+  async function revoke(grant) {
+    const { subject } = grant;
     const { name } = parseSubject(subject);
-    const run = () =>
-      send("DELETE", grantPath(subject), undefined, { allowedStatuses: [404], repeatable: true });
+    const run = () => saveGrant(subject, accessOf(grant), null);
     const content = [h("p", null, "These permissions end immediately."), ownAccessWarning(subject)];
     const options = { action: "Revoke", danger: true, run, signal };
     if (!(await dialog(`Revoke the grant of ${name}?`, content, options))) return;
@@ -118,6 +133,4 @@ export function mount(root, { signal }) {
     addButton.focus();
     notify(`Revoked the grant of ${name}.`);
   }
-
-  load();
 }

@@ -2,24 +2,32 @@
 
 import { json, send } from "../api.js";
 import { attempt, button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
 import {
   badge,
   codeBlock,
   emptyState,
-  errorState,
   h,
   loadingState,
   note,
+  redraw,
   rovingFocus,
   show,
   table,
 } from "../dom.js";
 import { field, fieldError, input, select } from "../form.js";
 import { formatDateTime, stripDot } from "../format.js";
+import { save } from "../save.js";
 import { NODE_URL } from "../session.js";
 import { allZones } from "../zones/list.js";
-import { describeResource, permissionsField, recordRulesField } from "./grants.js";
+import {
+  describeResource,
+  PERMISSION_LABELS,
+  permissionsField,
+  recordRulesField,
+  sortedPermissions,
+} from "./grants.js";
 
 const TOKEN_COLUMNS = [
   ["Token", "strong"],
@@ -35,6 +43,39 @@ const TSIG_COLUMNS = [
 ];
 const ALGORITHMS = ["sha256", "sha384", "sha512", "sha224", "sha1", "md5"].map((hash) => `hmac-${hash}`);
 const EXPIRY_DAYS = { Never: 0, "In 1 day": 1, "In 30 days": 30, "In 90 days": 90, "In 1 year": 365 };
+/** The list of TSIG keys reads all zones. */
+const KEYS_REFRESH_MS = 10_000;
+
+const expiryText = (expiresS) => (expiresS ? formatDateTime(expiresS * 1_000).slice(0, -3) : "never");
+const withExpiry = (token) => ({ ...token, isExpired: token.expires_s > 0 && token.expires_s * 1_000 < Date.now() });
+
+function tokenFields(token) {
+  return { ...sortedPermissions(token), only: token.only ?? [], expires: expiryText(token.expires_s) };
+}
+
+/** Describe a token for `save`. */
+function tokenSubject(name) {
+  const read = async () => {
+    const token = (await json("/v1/tokens")).tokens.find((each) => each.name === name);
+    return token && tokenFields(token);
+  };
+  return { kind: "token", name, read, labels: { ...PERMISSION_LABELS, expires: "Expires" } };
+}
+
+async function readKeys(signal) {
+  const [{ keys }, zones] = await Promise.all([json("/v1/tsig-keys", { signal }), allZones(signal)]);
+  return keys.map(({ name, algorithm, only }) => {
+    const users = zones.filter((zone) => usesKey(zone, stripDot(name))).map((zone) => stripDot(zone.name));
+    return { name, algorithm, only, users };
+  });
+}
+
+/** Describe a TSIG key for `save`. */
+function keySubject(name) {
+  const read = async () => (await readKeys()).find((key) => key.name === name);
+  const labels = { ...PERMISSION_LABELS, algorithm: "Algorithm", users: "Used by" };
+  return { kind: "tsig-key", name, read, labels };
+}
 
 /** Return true if a self rule, such as "*.hosts.example A,AAAA", selects the key. */
 function selectsKey(rule, key) {
@@ -54,13 +95,26 @@ function usesKey({ settings, secondary }, key) {
   return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(stripDot).includes(key);
 }
 
+function remove(subject, seen, path) {
+  const options = { allowedStatuses: [404], repeatable: true };
+  return save(subject, seen, null, (sendIfUnchanged) => sendIfUnchanged("DELETE", path, undefined, options));
+}
+
 export function section(title, purpose, add, content) {
   const head = [h("h2", null, title), h("p", { class: "state" }, purpose), h("p", { class: "buttons" }, add)];
   return h("section", null, h("div", { class: "head" }, head), content);
 }
 
-function tableOrEmpty(caption, columns, rows, emptyText) {
-  return rows.length ? table(caption, columns, rows) : emptyState(emptyText);
+/** Keep a table current, and return the function that reloads it. The other options go to `keepCurrent`. */
+function currentTable(place, { caption, columns, cells, ...options }) {
+  const refreshTabStop = rovingFocus(place, "button");
+  const draw = (items) => {
+    redraw(place, items, () =>
+      items.length ? table(caption, columns, items.map(cells)) : emptyState(`No ${options.what} yet`),
+    );
+    refreshTabStop();
+  };
+  return keepCurrent(place, { ...options, draw });
 }
 
 function showSecret(title, purpose, secret, what) {
@@ -75,7 +129,7 @@ function atSecret(secret, error) {
 
 export function mount(root, { signal, query }) {
   const tokens = h("div", null, loadingState());
-  const keys = h("div");
+  const keys = h("div", null, loadingState());
   const addToken = button("New token…", () => newToken());
   const addKey = button("New TSIG key…", newKey);
   show(
@@ -83,57 +137,59 @@ export function mount(root, { signal, query }) {
     section("Tokens", "Tokens give users and applications limited access to the API.", addToken, tokens),
     section("TSIG keys", "TSIG keys authenticate zone transfers and dynamic updates.", addKey, keys),
   );
-  const refreshes = [rovingFocus(tokens, "button"), rovingFocus(keys, "button")];
   const lines = (...texts) => texts.filter(Boolean).map((text) => h("p", null, text));
-  let zones = [];
+  const loadTokens = currentTable(tokens, {
+    what: "tokens",
+    caption: "Tokens",
+    columns: TOKEN_COLUMNS,
+    cells: tokenCells,
+    read: async () => (await json("/v1/tokens", { signal })).tokens.map(withExpiry),
+    signal,
+  });
+  const loadKeys = currentTable(keys, {
+    what: "TSIG keys",
+    caption: "TSIG keys",
+    columns: TSIG_COLUMNS,
+    cells: keyCells,
+    read: () => readKeys(signal),
+    intervalMs: KEYS_REFRESH_MS,
+    signal,
+  });
+  const load = () => Promise.all([loadTokens(), loadKeys()]);
 
-  async function load() {
-    try {
-      const requests = [json("/v1/tokens", { signal }), json("/v1/tsig-keys", { signal }), allZones(signal)];
-      const [{ tokens: tokenList }, { keys: keyList }, zoneList] = await Promise.all(requests);
-      zones = zoneList;
-      show(tokens, tableOrEmpty("Tokens", TOKEN_COLUMNS, tokenList.map(tokenCells), "No tokens yet"));
-      show(keys, tableOrEmpty("TSIG keys", TSIG_COLUMNS, keyList.map(keyCells), "No TSIG keys yet"));
-      refreshes.forEach((refresh) => refresh());
-    } catch (error) {
-      show(tokens, errorState("Could not load tokens and keys", error, load));
-    }
-  }
-
-  function tokenCells({ name, read, write, only, expires_s: expiresS }) {
+  function tokenCells(token) {
+    const { name, read, write, only } = token;
     const permissions = lines(
       write.length && `Write: ${write.map(describeResource).join(", ")}`,
       only && `Restricted to records: ${only.join("; ")}`,
       read.length && `Read: ${read.map(describeResource).join(", ")}`,
     );
-    const expiry =
-      expiresS * 1_000 < Date.now() ? badge("off", "expired") : formatDateTime(expiresS * 1_000).slice(0, -3);
     const effect = "Clients that use this token lose access immediately.";
-    const edit = () => editToken(name, { read, write, only });
+    const edit = () => editToken(name, tokenFields(token));
+    const revoke = () => remove(tokenSubject(name), tokenFields(token), `/v1/tokens/${name}`);
     return [
       name,
       permissions,
-      expiresS ? expiry : "never",
+      token.isExpired ? badge("off", "expired") : expiryText(token.expires_s),
       [
         button("Edit…", edit, { class: "small", "aria-label": `Edit ${name}` }),
         " ",
-        deleteButton("Revoke", name, effect, `/v1/tokens/${name}`, addToken),
+        deleteButton("Revoke", name, effect, revoke, addToken),
       ],
     ];
   }
 
-  function keyCells({ name, algorithm, only }) {
-    const users = zones.filter((zone) => usesKey(zone, stripDot(name))).map((zone) => stripDot(zone.name));
+  function keyCells(key) {
+    const { name, algorithm, only, users } = key;
     const used = lines(users.join(", ") || "no zones", only && `Updates restricted to: ${only.join("; ")}`);
     const failureText = `Transfers and updates of ${users.join(", ")} that use this key will fail.`;
     const effect = users.length ? failureText : "No zone uses this key.";
-    const path = `/v1/tsig-keys/${encodeURIComponent(name)}`;
-    return [stripDot(name), used, algorithm, deleteButton("Remove", stripDot(name), effect, path, addKey)];
+    const run = () => remove(keySubject(name), key, `/v1/tsig-keys/${encodeURIComponent(name)}`);
+    return [stripDot(name), used, algorithm, deleteButton("Remove", stripDot(name), effect, run, addKey)];
   }
 
-  /** Create a button that deletes `path` after confirmation. Its row disappears, so `next` gets the focus. */
-  function deleteButton(verb, name, effect, path, next) {
-    const run = () => send("DELETE", path, undefined, { allowedStatuses: [404], repeatable: true });
+  /** Create a button that calls `run` after confirmation. Its row disappears, so `next` gets the focus. */
+  function deleteButton(verb, name, effect, run, next) {
     const action = `${verb} ${name}`;
     const content = lines(`${effect} This can’t be undone.`);
     const work = async () => {
@@ -159,14 +215,14 @@ export function mount(root, { signal, query }) {
       });
     };
     const created = await dialog(title, content, { action: "Create", run, signal });
-    load(); // Reload even after Cancel, because a failed request may have been applied.
+    load();
     return created;
   }
 
   async function newToken(zone) {
     const name = input();
     const granted = { read: [], write: zone === undefined ? [] : [`zone:${zone}`] };
-    const permissions = await permissionsField(zones, signal, { granted });
+    const permissions = await permissionsField(await allZones(signal), signal, { granted });
     const lifetime = select(Object.keys(EXPIRY_DAYS));
     const hint = "Identifies the user or application, for example “office”.";
     const secret = input({ class: "mono" });
@@ -193,8 +249,8 @@ export function mount(root, { signal, query }) {
     await showSecret(`Token ${created.name}`, purpose, token, "the token");
   }
 
-  async function editToken(name, granted) {
-    const permissions = await permissionsField(zones, signal, { granted });
+  async function editToken(name, seen) {
+    const permissions = await permissionsField(await allZones(signal), signal, { granted: seen });
     const lifetime = select(["As before", ...Object.keys(EXPIRY_DAYS)]);
     const secret = input({ class: "mono" });
     const content = [
@@ -203,9 +259,14 @@ export function mount(root, { signal, query }) {
       field("New secret", secret, `Leave empty to keep the secret. The token is ${name}.SECRET.`),
     ];
     const run = () => {
-      const body = { ...permissions.getValue(), secret: secret.value.trim() || undefined };
-      if (lifetime.value in EXPIRY_DAYS) body.expires_in_s = EXPIRY_DAYS[lifetime.value] * 86_400;
-      return send("PATCH", `/v1/tokens/${name}`, body).catch((error) => {
+      const expires = lifetime.value in EXPIRY_DAYS ? lifetime.value.toLowerCase() : seen.expires;
+      const write = (sendIfUnchanged, { expires: newExpiry, ...changes }) =>
+        sendIfUnchanged("PATCH", `/v1/tokens/${name}`, {
+          ...changes,
+          expires_in_s: newExpiry && EXPIRY_DAYS[lifetime.value] * 86_400,
+          secret: secret.value.trim() || undefined,
+        });
+      return save(tokenSubject(name), seen, { ...permissions.getValue(), expires }, write).catch((error) => {
         throw atSecret(secret, error);
       });
     };
@@ -241,5 +302,5 @@ export function mount(root, { signal, query }) {
 
   // A zone's menu links here with `?zone=`. Drop the query so that a reload doesn't reopen the dialog.
   history.replaceState(null, "", "#/access");
-  load().then(() => query.has("zone") && attempt(() => newToken(query.get("zone"))));
+  if (query.has("zone")) attempt(() => newToken(query.get("zone")));
 }

@@ -28,6 +28,13 @@ export function describeResource(resource) {
   return RESOURCE_LABELS[resource] ?? resource.replace(/^zone:/, "").replace(/^keys:(.*)/s, "keys $1…");
 }
 
+export const PERMISSION_LABELS = { read: "Read", write: "Write", only: "Restricted to records" };
+
+/** Return the permissions of a token, grant or form in an order that allows comparing them. */
+export function sortedPermissions({ read = [], write = [] }) {
+  return { read: read.toSorted(), write: write.toSorted() };
+}
+
 /** Create the field for record restrictions. `getValue()` returns the rules. */
 export function recordRulesField(rules = []) {
   const textarea = h("textarea", { class: "mono", rows: 2, spellcheck: "false", autocapitalize: "none" });
@@ -122,7 +129,7 @@ export async function permissionsField(zones, signal, { granted, isForToken = tr
     if (!read.length && !write.length) throw new Error("Select at least one permission");
     if (only.getValue().length && !write.some((item) => item.startsWith("zone")))
       throw new Error("Record restrictions require write permission for a zone");
-    return { read, write, only: only.getValue() };
+    return { ...sortedPermissions({ read, write }), only: only.getValue() };
   };
   return { content, getValue: chosen };
 }

@@ -9,6 +9,7 @@ import { dialog } from "../dialog.js";
 import { h, note, setText } from "../dom.js";
 import { fieldError } from "../form.js";
 import { pluralize, stripDot, visibleText } from "../format.js";
+import { conflictError, save } from "../save.js";
 import { addressType, zoneRoute } from "../zones/hosts.js";
 import { relativeName, toUnicode } from "../zones/records/names.js";
 import { formatTtl } from "../zones/records/values.js";
@@ -30,6 +31,8 @@ export const checkRoute = (service) => `/v1/checks/${encodeURIComponent(service)
 export const checkPage = (service) => `#/services/${service}`;
 export const displayName = (name) => toUnicode(stripDot(name));
 const seconds = (ms) => `${ms / 1_000}\u00a0s`;
+/** What a conflict calls the fields of a check. The others keep their names in the API. */
+const LABELS = { addresses: "Address", backups: "Backup", check: "Check", served: "In DNS", aliases: "ALIAS" };
 const listFormat = new Intl.ListFormat("en-GB");
 
 /** Describe the settings of a check other than its addresses, as `[name, value]` pairs. */
@@ -79,15 +82,38 @@ function checkReview(before, preview) {
   ];
 }
 
-function putCheck(service, config, query = "") {
-  return send("PUT", checkRoute(service) + query, config, { repeatable: true });
+const readCheck = (service) => json(checkRoute(service), { allowedStatuses: [404] });
+
+/** Change the configuration of a check from `seen` to `edited`. See `save`. */
+function saveCheck(service, seen, edited) {
+  const read = async () => (await readCheck(service)).config;
+  const subject = { kind: "check", name: service, read, labels: LABELS };
+  return save(subject, seen, edited, (sendIfUnchanged, changes, current) =>
+    edited
+      ? sendIfUnchanged("PUT", checkRoute(service), { ...current, ...changes }, { repeatable: true })
+      : sendIfUnchanged("DELETE", checkRoute(service)),
+  );
 }
 
-const previewCheck = (service, config) => putCheck(service, config, "?dry_run=true");
+function previewCheck(service, config) {
+  return send("PUT", `${checkRoute(service)}?dry_run=true`, config, { repeatable: true });
+}
 
-function changeRecords(zone, changes, apiPrefix = "/v1/") {
+async function changeRecords(zone, changes, apiPrefix = "/v1/") {
   const path = zoneRoute(zone, "/records").replace("/v1/", apiPrefix);
-  return send("POST", path, { changes }, { repeatable: true });
+  try {
+    return await send("POST", path, { changes }, { repeatable: true });
+  } catch (error) {
+    if (error.code !== "changed_since") throw error;
+    throw conflictError("someone else has changed the records of this name. Cancel, and start again");
+  }
+}
+
+/** Return a change that deletes the served records of an RRset, provided that they are all that it has. */
+function deleteExpected({ name, type, ttl, data, comments = [] }) {
+  // A deletion without data would delete the comments and disabled records too.
+  if (!data.length) return { op: "comment", name, type, comments, expected: { comments } };
+  return { op: "delete", name, type, data, expected: { ttl, data } };
 }
 
 /**
@@ -97,7 +123,7 @@ function changeRecords(zone, changes, apiPrefix = "/v1/") {
 async function previewNewCheck(form, startedService) {
   const config = form.readConfig();
   const service = form.readService();
-  const existing = await json(checkRoute(service), { allowedStatuses: [404] });
+  const existing = await readCheck(service);
   if (existing.config && service !== startedService)
     throw fieldError(form.service, "a service with this name already has a health check");
   return previewCheck(service, config);
@@ -121,7 +147,7 @@ export async function editCheck(current, signal) {
   const form = new CheckForm(current?.config, current ? null : "");
   const preview = () => (current ? previewCheck(current.service, form.readConfig()) : previewNewCheck(form));
   const review = (result) => {
-    const run = () => putCheck(result.service, result.config);
+    const run = () => saveCheck(result.service, current?.config ?? null, result.config);
     const options = { action: "Save", cancel: "Back", run, signal };
     return dialog("Review the health check", checkReview(current?.config, result), options);
   };
@@ -144,7 +170,8 @@ export async function failOver(zone, name, rrsets, signal) {
   const addresses = rrsets.flatMap(({ data }) => data);
   const form = new CheckForm({ addresses, check: `https://${host}/` }, suggestion);
   const aliasChange = ({ names, config }) => [
-    { op: "set", name, type: "ALIAS", ttl: config.ttl_s, data: [names[0]] },
+    ...rrsets.map(deleteExpected),
+    { op: "set", name, type: "ALIAS", ttl: config.ttl_s, data: [names[0]], expected: {} },
   ];
   let startedService = null;
 
@@ -172,15 +199,20 @@ export async function failOver(zone, name, rrsets, signal) {
     ];
     const run = async () => {
       setText(progress, "Waiting for the first results…");
-      startedService = service;
       try {
-        const status = await startCheck(service, config);
+        const leftover = service === startedService && (await readCheck(service)).config;
+        await saveCheck(service, leftover || null, config);
+        startedService = service;
+        const status = await firstResults(service);
         const hasPassed = status.addresses.some(({ state }) => state === "passing");
         if (!hasPassed && !(await confirmWithoutPassing(name, status))) {
-          await send("DELETE", checkRoute(service));
+          await saveCheck(service, config, null);
           return false;
         }
-        await changeRecords(zone, aliasChange(result));
+        await changeRecords(zone, aliasChange(result)).catch(async (error) => {
+          if (error.code === "conflict") await saveCheck(service, config, null);
+          throw error;
+        });
         return true;
       } finally {
         setText(progress, "");
@@ -195,9 +227,8 @@ export async function failOver(zone, name, rrsets, signal) {
   return saved?.service;
 }
 
-/** Store a check, and return its status once the voters have reported their first results. */
-async function startCheck(service, config) {
-  await putCheck(service, config);
+/** Return the status of a check once the voters have reported their first results. */
+function firstResults(service) {
   const timeoutMs = FIRST_RESULTS_WAIT_MS + REQUEST_MARGIN_MS;
   return json(`${checkRoute(service)}?wait_ms=${FIRST_RESULTS_WAIT_MS}`, { timeoutMs });
 }
@@ -215,12 +246,12 @@ function confirmWithoutPassing(name, { addresses }) {
 }
 
 /** Return the record changes that replace an ALIAS with A and AAAA records. */
-function replaceAlias({ name, ttl }, addresses, config) {
+function replaceAlias({ name, target, ttl }, addresses, config) {
   const rrsets = ADDRESS_TYPES.map((type) => {
     const data = addresses.filter((address) => addressType(address) === type).slice(0, MAX_ALIAS_ADDRESSES);
     return { op: "set", name, type, ttl: Math.min(ttl, config.ttl_s), data };
   });
-  return [{ op: "delete", name, type: "ALIAS" }, ...rrsets.filter(({ data }) => data.length)];
+  return [{ op: "delete", name, type: "ALIAS", expected: { ttl, data: [target] } }, ...rrsets.filter(({ data }) => data.length)];
 }
 
 const servedAddresses = (addresses) => addresses.filter(({ in_dns }) => in_dns).map(({ address }) => address);
@@ -234,7 +265,9 @@ export async function endCheck(service, signal) {
   const checkedIds = new Set(addresses.map(({ id }) => id));
   const hasRegistered = instances.some(({ id }) => !checkedIds.has(id));
   const served = servedAddresses(addresses);
-  const replaced = hasRegistered || !served.length ? [] : aliases;
+  const toReplace = (state) => (hasRegistered || !state.served.length ? [] : state.aliases);
+  const seen = { ...config, served, aliases };
+  const replaced = toReplace(seen);
   const affected = (aliases.length ? aliases.map(({ name }) => name) : names.slice(0, 1)).map(displayName);
   const subject = listFormat.format(affected) || "The service";
 
@@ -252,14 +285,20 @@ export async function endCheck(service, signal) {
       h("p", null, `${subject} will keep the addresses that are in DNS now, and no longer fail over.`),
       diffList(replaced.flatMap(diffLines), "Changes to the records"),
     ];
-  const run = async () => {
-    const latest = await json(checkRoute(service));
-    if (replaced.length && `${servedAddresses(latest.addresses)}` !== `${served}`)
-      throw new Error("the addresses in DNS have just changed. Cancel, and end the check again");
-    // Change the names first, so that they have addresses at all times.
-    for (const alias of replaced) await changeRecords(alias.zone, replaceAlias(alias, served, config));
-    await send("DELETE", checkRoute(service));
+  const read = async () => {
+    const latest = await readCheck(service);
+    if (!latest.config) throw conflictError("someone else has ended this check");
+    // The addresses in DNS matter only if they become records.
+    const servedNow = latest.aliases.length ? servedAddresses(latest.addresses) : served;
+    return { ...latest.config, served: servedNow, aliases: latest.aliases };
   };
+  const run = () =>
+    save({ kind: "check", name: service, read, labels: LABELS }, seen, null, async (sendIfUnchanged, _, current) => {
+      // Change the names first, so that they have addresses at all times.
+      for (const alias of toReplace(current))
+        await changeRecords(alias.zone, replaceAlias(alias, current.served, current));
+      await sendIfUnchanged("DELETE", checkRoute(service));
+    });
   const count = pluralize(addresses.length, "address", "addresses");
   const content = [h("p", null, `The voters will stop checking ${count}.`), effect];
   const options = { action: "End check", danger: true, run, signal };

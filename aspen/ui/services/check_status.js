@@ -3,13 +3,13 @@
 
 import { json } from "../api.js";
 import { button } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import {
   aside,
   badge,
   breadcrumbs,
   detailList,
   emptyState,
-  errorState,
   h,
   heading,
   loadingState,
@@ -143,7 +143,6 @@ export function mount(root, { signal, go, rest: service }) {
   const actions = head.querySelector(".buttons");
   const body = h("div", null, loadingState());
   let status = null;
-  let isLoading = false;
   const overdue = serviceWarnings(() => status?.aliases ?? [], signal);
   show(root, breadcrumbs(["Services", "#/services"]), head, overdue, body);
 
@@ -156,26 +155,15 @@ export function mount(root, { signal, go, rest: service }) {
   const buttons = [button("Edit…", edit), button("End check…", end)];
   const instancesLink = h("a", { href: `#/services?q=${service}` }, "Show its instances");
 
-  async function load() {
-    isLoading = true;
-    try {
-      status = await json(`${checkRoute(service)}?consistency=stale`, { signal });
-      redraw(state, status.mode, () => badge(...MODES[status.mode]));
-      redraw(actions, true, () => buttons);
-      redraw(body, [status, status.voters.map(voterName)], () => render(status));
-    } catch (error) {
-      if (error.status === 404) {
-        redraw(state, null, () => null);
-        redraw(actions, false, () => null);
-        redraw(body, null, () => emptyState("This service has no health check", instancesLink));
-      } else if (!status && !signal.aborted) {
-        // Once there is a status, it stays visible, and the header reports the failure.
-        redraw(body, error.message, () => errorState("Could not load the health check", error, load));
-      }
-    } finally {
-      isLoading = false;
-    }
-  }
+  const read = () => json(`${checkRoute(service)}?consistency=stale`, { signal, allowedStatuses: [404] });
+  const load = keepCurrent(body, { what: "the health check", read, draw, signal });
 
-  live.subscribe(() => isLoading || load(), signal);
+  function draw(response) {
+    status = response.config ? response : null;
+    redraw(state, status?.mode ?? null, () => status && badge(...MODES[status.mode]));
+    redraw(actions, status !== null, () => status && buttons);
+    redraw(body, [status, status?.voters.map(voterName)], () =>
+      status ? render(status) : emptyState("This service has no health check", instancesLink),
+    );
+  }
 }

@@ -5,18 +5,9 @@
 
 import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import {
-  badge,
-  codeBlock,
-  copyButton,
-  emptyState,
-  errorState,
-  h,
-  heading,
-  loadingState,
-  note,
-} from "../dom.js";
+import { badge, codeBlock, copyButton, emptyState, h, heading, loadingState, note } from "../dom.js";
 import { redraw, rovingFocus, row, setText, show, table } from "../dom.js";
 import { input, labelledCheck } from "../form.js";
 import { asText, decodeBase64, formatAge, formatCount, pluralize } from "../format.js";
@@ -158,20 +149,15 @@ export function mount(root, { signal, query, go, rest }) {
   const refresh = rovingFocus(place, "button");
   let all = null;
   let more = false;
-  let pendingRead = null;
-
-  async function load() {
-    const reading = (pendingRead = readInstances(signal));
-    try {
-      const found = await reading;
-      if (pendingRead === reading) ({ instances: all, more } = found);
+  const load = keepCurrent(place, {
+    what: "the services",
+    read: () => readInstances(signal),
+    draw: (found) => {
+      ({ instances: all, more } = found);
       draw();
-    } catch (error) {
-      if (!all && !signal.aborted) show(place, errorState("Could not load the services", error, load));
-    } finally {
-      if (pendingRead === reading) pendingRead = null;
-    }
-  }
+    },
+    signal,
+  });
 
   function draw() {
     if (!all) return;
@@ -290,6 +276,4 @@ export function mount(root, { signal, query, go, rest }) {
     };
     notify(`Removed ${service} / ${id}. It will reappear if it registers again.`, { undo });
   }
-
-  live.subscribe(() => pendingRead || load(), signal);
 }

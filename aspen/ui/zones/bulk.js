@@ -47,16 +47,13 @@ export async function pasteRecords(zone, reload) {
       part: "/paste",
       query: { replace: replaces.checked },
       body: new Blob([text.value], { type: "text/dns" }),
+      changesZone: true,
     });
   const hasText = () => text.value.trim() !== "";
   const clear = () => review.clear(hasText() && loadingState());
   previewOnInput([text, replaces], clear, () => hasText() && preview());
   const run = async () => {
     if (!review.result) throw fieldError(text, "Enter valid records and wait for the preview.");
-    const reviewed = JSON.stringify(review.result.rrsets);
-    await preview();
-    if (JSON.stringify(review.result?.rrsets) !== reviewed)
-      throw new Error("The zone has changed since the preview. Review the new diff.");
     const { added, removed } = review.result;
     const outcome = await review.run();
     return { ...outcome, added, removed, ptrText: await offers.save() };

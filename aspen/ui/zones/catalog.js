@@ -3,10 +3,9 @@
 import { send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
-import { h, note, redraw, table } from "../dom.js";
+import { h, note, table } from "../dom.js";
 import { field, fieldError, form, input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
-import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { addressType, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
 import { parseZone } from "./parse.js";
@@ -52,7 +51,8 @@ async function confirmRemovals({ name, consumer }) {
     notify(`Deleting ${zones}.`);
 }
 
-function statusContent(zone, reload) {
+/** Render the section of the Settings tab. */
+export function catalogSection(zone, reload) {
   const { serial, members, error, held, notes } = zone.consumer;
   const route = zoneRoute(zone.name, "/consumer");
   const stop = async () => {
@@ -70,19 +70,11 @@ function statusContent(zone, reload) {
     button("Stop consuming", stop),
   ];
   return [
+    h("h2", null, "Consumed catalog"),
     h("p", null, serial === null ? "The catalog hasn’t been processed yet." : `${summary}.`),
     error && callout("bad", "The catalog isn’t being processed.", error),
     held > 0 && callout("warn", `The removal of ${pluralize(held, "zone")} must be confirmed.`),
     rows.length > 0 && table("Catalog members", COLUMNS, rows),
     mayWrite("zone", "*") && h("p", { class: "buttons" }, buttons),
   ];
-}
-
-/** Create the status section. The zone's page keeps `zone` up to date. */
-export function catalogSection(zone, reload, signal) {
-  const element = h("div", { class: "step" });
-  const draw = () => redraw(element, zone.consumer, () => statusContent(zone, reload));
-  draw();
-  live.subscribe(draw, signal);
-  return [h("h2", null, "Consumed catalog"), element];
 }

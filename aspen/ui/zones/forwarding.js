@@ -1,12 +1,14 @@
 // The Forwarding page, which lists, creates, changes and deletes forwarding rules.
 
-import { json, send } from "../api.js";
+import { json } from "../api.js";
 import { button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import { breadcrumbs, emptyState, h, heading, loadingState, show, table } from "../dom.js";
+import { breadcrumbs, emptyState, h, heading, loadingState, redraw, show, table } from "../dom.js";
 import { field, fieldError, input, select } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWrite } from "../rights.js";
+import { save } from "../save.js";
 import { splitList } from "./hosts.js";
 import { parseInput } from "./parse.js";
 
@@ -28,27 +30,47 @@ const COLUMNS = [
 const domainOf = (suffix) => stripDot(suffix) || ".";
 /** @param {Rule} rule */
 const nameOf = ({ suffix, view }) => `${domainOf(suffix)} (${view || ALL_CLIENTS})`;
-/** @param {Omit<Rule, "warnings">} rule */
-const store = ({ suffix, view, servers }) =>
-  send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
+
+/**
+ * Change the servers of a rule from `seen` to `edited`. Either is null if there is no rule. See `save`.
+ * @param {{suffix: string, view: string}} rule
+ * @param {string[] | null} seen
+ * @param {string[] | null} edited
+ */
+function saveRule({ suffix, view }, seen, edited) {
+  const read = async () => {
+    /** @type {{rules: Rule[]}} */
+    const { rules } = await json(ROUTE);
+    return rules.find((rule) => rule.view === view && domainOf(rule.suffix) === domainOf(suffix));
+  };
+  const name = view ? `${stripDot(suffix)}..${view}` : suffix;
+  const subject = { kind: "forward", name, read, labels: { servers: "Servers" } };
+  return save(subject, seen && { servers: seen }, edited && { servers: edited }, (send, changes, current) => {
+    if (!edited) return send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix, view })}`);
+    const { servers } = { ...current, ...changes };
+    return send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
+  });
+}
 
 /**
  * @param {HTMLElement} root
  * @param {{signal: AbortSignal}} context
  */
-export async function mount(root, { signal }) {
+export function mount(root, { signal }) {
   const mayChange = mayWrite("zone", "*");
   const list = h("div", null, loadingState());
   const create = mayChange && button("New rule…", () => edit(), { class: "primary" });
   show(root, breadcrumbs(["Zones", "#/zones"]), heading("Forwarding", PURPOSE, create), list);
 
-  /** @returns {Promise<Rule[]>} */
-  const fetchRules = async () => (await json(ROUTE, { signal })).rules;
+  const read = () => json(ROUTE, { signal });
+  const load = keepCurrent(list, { what: "the forwarding rules", read, draw, signal });
 
-  async function load() {
-    const rows = (await fetchRules()).map(cells);
+  /** @param {{rules: Rule[]}} response */
+  function draw({ rules }) {
     const advice = "Create one to reach a domain on other servers, such as Active Directory.";
-    show(list, rows.length ? table("Forwarding rules", COLUMNS, rows) : emptyState("No rules yet", advice));
+    redraw(list, rules, () =>
+      rules.length ? table("Forwarding rules", COLUMNS, rules.map(cells)) : emptyState("No rules yet", advice),
+    );
   }
 
   /** @param {Rule} rule */
@@ -79,28 +101,26 @@ export async function mount(root, { signal }) {
     const domain = input({ placeholder: "ad.corp.example" });
     const clients = select([ALL_CLIENTS, ...views.map((view) => view.name)]);
     const servers = h("textarea", { class: "mono", rows: 3, spellcheck: "false" }, rule?.servers.join("\n"));
-    const newRules = async () => {
+    /** A network gets rules for those of its reverse zones that have none. */
+    const createRules = async () => {
       const suffix = domain.value.trim().toLowerCase();
       const view = clients.value === ALL_CLIENTS ? "" : clients.value;
       if (!suffix) throw fieldError(domain, "Enter a domain");
       /** @type {{name: string}[]} */
-      const zones = suffix.includes("/") ? (await parseInput({ zone: suffix }, signal)).zones : [{ name: suffix }];
-      const taken = (await fetchRules()).filter((old) => old.view === view).map((old) => domainOf(old.suffix));
-      const missing = zones.filter(({ name }) => !taken.includes(domainOf(name)));
-      if (!missing.length) throw fieldError(domain, "This domain already has a rule for these clients");
-      return missing.map(({ name }) => ({ suffix: name, view }));
-    };
-    const run = async () => {
+      const zones = suffix.includes("/") ? (await parseInput({ zone: suffix })).zones : [{ name: suffix }];
       const stored = [];
-      try {
-        for (const each of rule ? [rule] : await newRules())
-          stored.push(await store({ ...each, servers: splitList(servers.value) }));
-      } catch (error) {
-        if (stored.length) await load(); // Show the part of a network that has its rules.
-        throw error;
+      for (const { name } of zones) {
+        try {
+          stored.push(await saveRule({ suffix: name, view }, null, splitList(servers.value)));
+        } catch (error) {
+          if (/** @type {{code?: string}} */ (error).code !== "exists") throw error;
+        }
       }
+      if (!stored.length) throw fieldError(domain, "This domain already has a rule for these clients");
       return stored;
     };
+    const run = async () =>
+      rule ? [await saveRule(rule, rule.servers, splitList(servers.value))] : createRules();
     const content = [
       !rule && field("Domain", domain, "The rule also covers all names under it. A network stands for its reverse zones."),
       !rule && field("View", clients, "Clients must also be in the nodes’ forward_for setting."),
@@ -119,16 +139,13 @@ export async function mount(root, { signal }) {
   /** @param {Rule} rule */
   async function remove(rule) {
     const title = `Delete the rule for ${nameOf(rule)}?`;
-    const run = () =>
-      send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix: rule.suffix, view: rule.view })}`);
+    const run = () => saveRule(rule, rule.servers, null);
     const effect = h("p", null, "Its names then go to the next closest zone or rule, or to the resolvers.");
     if (!(await dialog(title, effect, { action: "Delete rule", danger: true, run, signal }))) return;
     const undo = async () => {
-      await store(rule);
+      await saveRule(rule, null, rule.servers);
       await finish(`Restored the rule for ${nameOf(rule)}.`);
     };
     await finish(`Deleted the rule for ${nameOf(rule)}.`, { undo });
   }
-
-  await load();
 }

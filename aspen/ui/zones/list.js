@@ -2,11 +2,11 @@
 
 import { json } from "../api.js";
 import { button } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import {
   aside,
   badge,
   emptyState,
-  errorState,
   h,
   heading,
   loadingState,
@@ -39,6 +39,7 @@ import * as zone from "./zone.js";
 export const title = "Zones";
 
 const MAX_ROWS = 500;
+const REFRESH_MS = 5_000;
 const COLUMNS = [["Zone", "strong"], ["Status"], ["DNSSEC", "minor"], ["Records", "number"]];
 
 export function mount(root, context) {
@@ -124,7 +125,7 @@ function zoneTable(zones, queries, order) {
   ];
 }
 
-async function mountList(root, { signal, query, go }) {
+function mountList(root, { signal, query, go }) {
   const mayCreate = mayWrite("zone", "*");
   const create = mayCreate && h("a", { class: "button primary", href: "#/zones/new" }, "New zone");
   const viewsLink = mayRead("zone", "*") && h("a", { class: "button", href: VIEWS_PAGE }, "Views");
@@ -133,23 +134,14 @@ async function mountList(root, { signal, query, go }) {
   const mayEditAnyZone = identity.admin || identity.write.some((resource) => resource.startsWith("zone"));
   const replace = mayEditAnyZone && button("Replace address…", () => replaceAddress(() => go(location.hash)));
   const top = [heading("Zones", restriction, replace, viewsLink, rulesLink, create), clusterWarnings(signal)];
-  show(root, top, loadingState());
-  const zones = await allZones(signal).catch((error) => error);
-  if (zones instanceof Error)
-    return show(
-      root,
-      top,
-      errorState("Could not load the zones", zones, () => go("#/zones")),
-    );
   const advice = mayCreate && "A zone contains the DNS records of a domain. Choose “New zone” to create one.";
-  if (!zones.length) return show(root, top, emptyState("No zones yet", advice));
-
-  const results = h("div");
+  const results = h("div", null, loadingState());
   const label = "Filter zones by name or network";
   const filter = input({ type: "search", "aria-label": label, placeholder: label, value: query.get("q") });
   const networks = new NetworkFilter(() => draw(), signal);
-  let queries = queryCounts();
-  const nameKeys = new Map(zones.map((item) => [item, nameKey(item)]));
+  let zones = null;
+  let nameKeys = null;
+  let queries = null;
   const sortKeys = {
     Zone: (item) => nameKeys.get(item),
     Status: (item) => status(item).at(-1),
@@ -160,22 +152,37 @@ async function mountList(root, { signal, query, go }) {
   };
   const order = new SortOrder(sortKeys, () => draw());
   const draw = () => {
+    if (!zones) return;
+    filterForm.hidden = !zones.length;
     const term = asciiName(filter.value);
     queries = queryCounts();
     const found = networks.find(filter.value);
     const matchesName = ({ name }) =>
       name.includes(term) || toUnicode(name).includes(toUnicode(term)) || `${term}.`.endsWith(`.${name}`);
     const matches = (item) => matchesName(item) || found?.zones?.some(({ name }) => name === item.name);
-    const state = [term, found, [...queries], order.column, order.isDescending];
-    redraw(results, state, () => [
-      networks.notice(found, mayCreate),
-      zoneTable(zones.filter(matches), queries, order),
-    ]);
+    const state = [zones, term, found, [...queries], order.column, order.isDescending];
+    redraw(results, state, () =>
+      zones.length
+        ? [networks.notice(found, mayCreate), zoneTable(zones.filter(matches), queries, order)]
+        : emptyState("No zones yet", advice),
+    );
   };
   const onsubmit = (event) => {
     event.preventDefault();
     results.querySelector("table a")?.click();
   };
-  show(root, top, h("form", { class: "filter", oninput: draw, onsubmit }, filter), results);
-  return live.subscribe(draw, signal);
+  const filterForm = h("form", { class: "filter", hidden: true, oninput: draw, onsubmit }, filter);
+  show(root, top, filterForm, results);
+  keepCurrent(results, {
+    what: "the zones",
+    read: () => allZones(signal),
+    draw: (found) => {
+      zones = found;
+      nameKeys = new Map(zones.map((item) => [item, nameKey(item)]));
+      draw();
+    },
+    intervalMs: REFRESH_MS,
+    signal,
+  });
+  live.subscribe(draw, signal); // The query counts come with each poll.
 }

@@ -7,12 +7,13 @@ import { download, h, note } from "../dom.js";
 import { field, fieldError, input } from "../form.js";
 import { formatCount, pluralize, stripDot, toSentence } from "../format.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
+import { conflictError, fingerprintOf, sendIf } from "../save.js";
 import { copyZone, pasteRecords } from "./bulk.js";
 import { asciiName, zoneFileName, zonePage, zoneRoute } from "./hosts.js";
 import { showZoneCheck } from "./records/findings.js";
 import { toUnicode } from "./records/names.js";
 import { delegationEdits, FILE_FORMATS, ImportPreview, readZoneFile } from "./review.js";
-import { updateSettings } from "./secondaries.js";
+import { saveSettings } from "./settings.js";
 import { displayFullName, fullName } from "./views/names.js";
 import { callout, delegationTitle, withFindings, wordedFor, zoneLabel } from "./wording.js";
 
@@ -29,7 +30,7 @@ export function zoneMenu(zone, { go, reload }) {
   const name = zoneLabel(zone.name);
   const mayChange = mayWriteIn(zone, "zone");
   const enable = async (enabled) => {
-    const saved = await updateSettings(zone, { enabled });
+    const saved = await saveSettings(zone, { enabled: !enabled }, { enabled });
     await reload();
     const text = enabled ? `Enabled ${name}.` : `Disabled ${name}. It is no longer served.`;
     notify(...withFindings(text, saved, { undo: () => enable(!enabled) }));
@@ -73,6 +74,21 @@ function undo(zone, { serial }) {
   return send("POST", zoneRoute(fullName(zone), "/undo"), { serial });
 }
 
+/** Return a function that deletes a zone or variant, unless it has changed since this call. */
+async function prepareDeletion(zone) {
+  const name = fullName(zone);
+  let fingerprint = await fingerprintOf("records", name);
+  return async () => {
+    try {
+      return await sendIf(fingerprint)("DELETE", zoneRoute(name));
+    } catch (error) {
+      if (error.code !== "changed_since") throw error;
+      fingerprint = await fingerprintOf("records", name);
+      throw conflictError("the zone has just been changed. To delete it anyway, confirm again");
+    }
+  };
+}
+
 async function deleteVariant(zone, reload) {
   const name = displayFullName(zone);
   const effect = h(
@@ -80,7 +96,7 @@ async function deleteVariant(zone, reload) {
     null,
     `The clients of the view ${zone.view} lose its records, and see the zone again.`,
   );
-  const run = () => send("DELETE", zoneRoute(fullName(zone)));
+  const run = await prepareDeletion(zone);
   const outcome = await dialog(`Delete ${name}?`, effect, { action: "Delete variant", run, danger: true });
   if (!outcome) return;
   await reload();
@@ -131,15 +147,13 @@ async function importFile(zone, reload) {
         ),
     ];
   });
-  const serial = async () => (await json(zoneRoute(fullName(zone)))).serial;
-  let previewedSerial;
   const preview = async () => {
-    previewedSerial = await serial();
     await review.preview({
       zone: fullName(zone),
       part: "/import",
       query: {},
       body: await readZoneFile(file.files[0]),
+      changesZone: true,
     });
   };
   file.addEventListener("change", () => {
@@ -149,9 +163,8 @@ async function importFile(zone, reload) {
   });
   const run = async () => {
     if (!review.result) throw fieldError(file, "Choose a valid zone file and wait for the preview.");
-    if (previewedSerial === (await serial())) return review.run();
-    await preview();
-    throw new Error("The zone has changed since the preview. Review the new diff.");
+    const { added, removed } = review.result;
+    return { ...(await review.run()), changesRecords: added + removed > 0 };
   };
   const replaced = zone.view ? "everything in which the view differs" : "all records in the zone";
   const hint = `${FILE_FORMATS} The file replaces ${replaced}. You can review the diff first.`;
@@ -168,7 +181,8 @@ async function importFile(zone, reload) {
     await reload();
     notify("Undid the import.");
   };
-  notify(`Imported ${file.files[0].name}.`, { undo: outcome.serial !== previewedSerial && undoAction });
+  // Comments alone get no serial of their own, so they can't be undone by serial.
+  notify(`Imported ${file.files[0].name}.`, { undo: outcome.changesRecords && undoAction });
 }
 
 /** Return true if the parent zone may have a DS record for this zone. */
@@ -183,6 +197,7 @@ function mayHaveDs({ signed, steps, keys, parent }) {
 async function deleteZone(zone, go) {
   const name = toUnicode(stripDot(zone.name));
   const confirmation = input();
+  const sendDeletion = await prepareDeletion(zone);
   const signing = await json(zoneRoute(zone.name, "/dnssec"));
   const dryRunPath = zoneRoute(zone.name).replace("/v1/", "/v1/dry-run/");
   // The dry run reads every record, so it is skipped for a large zone. The deletion reports any error.
@@ -203,7 +218,7 @@ async function deleteZone(zone, go) {
       throw fieldError(confirmation, `The name doesn’t match ${name}.`);
     await exportZone(zone, "consistent");
     if (dismissed.aborted) throw new Error(`${name} was not deleted`);
-    return send("DELETE", zoneRoute(zone.name));
+    return sendDeletion();
   };
   const outcome = await dialog(`Delete ${zoneLabel(zone.name)}?`, content, {
     action: "Delete zone",

@@ -2,6 +2,7 @@
 // Zones are queried only while the node's health reports one of the two.
 
 import { json } from "../api.js";
+import { keepCurrent } from "../current.js";
 import { h, note, redraw } from "../dom.js";
 import { pluralize, stripDot, summaryOf, toSentence } from "../format.js";
 import { live } from "../live.js";
@@ -73,14 +74,12 @@ function render(warnings) {
  */
 function liveWarnings(load, signal) {
   const element = h("div", { class: "overdue", "aria-live": "polite" });
-  let isLoading = false;
-  const update = async () => {
-    isLoading = true;
-    const warnings = await load().catch(() => healthWarnings(Object.keys(TITLES)));
-    isLoading = false;
-    redraw(element, warnings, () => render(warnings));
-  };
-  live.subscribe(() => isLoading || update(), signal);
+  keepCurrent(element, {
+    what: "the warnings",
+    read: () => load().catch(() => healthWarnings(Object.keys(TITLES))),
+    draw: (warnings) => redraw(element, warnings, () => render(warnings)),
+    signal,
+  });
   return element;
 }
 

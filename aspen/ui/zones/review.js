@@ -4,6 +4,7 @@ import { send } from "../api.js";
 import { button, diffList } from "../changes.js";
 import { announce, badge, h, loadingState, refocus, show } from "../dom.js";
 import { formatCount, pluralize, stripDot, toSentence } from "../format.js";
+import { conflictError, fingerprintOf, sendIf } from "../save.js";
 import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
 import { displayComments } from "./records/values.js";
@@ -13,6 +14,7 @@ import { callout, findingSentence, furtherWarnings } from "./wording.js";
 const IMPORT_TIMEOUT_MS = 1_800_000;
 export const FILE_FORMATS = "A zone file, a hosts file, CSV with a header, or Route 53’s JSON.";
 const INITIAL_FINDINGS = 4;
+const MAX_ATTEMPTS = 3;
 /** The ways to handle a signed zone, as `[query parameter, button label, explanation]`. */
 const SIGNATURE_OPTIONS = [
   ["drop_dnssec", "Drop signatures", "Unless Aspen has the same key, remove the DS at your registrar first."],
@@ -71,6 +73,7 @@ export class ImportPreview {
   /** The result of the dry run that is being shown. */
   result = null;
   #requestId = 0;
+  #fingerprint = null;
 
   /**
    * `onResult(result)` is called when the result changes, and returns extra content to show above the diff.
@@ -89,12 +92,21 @@ export class ImportPreview {
     show(this.element, placeholder);
   }
 
-  /** Run and show a dry run. `source` describes the request as `{zone, part, query, body}`. */
+  /**
+   * Run and show a dry run. `source` describes the request as `{zone, part, query, body}`. With `changesZone`,
+   * `run` requires that the zone is still as the dry run found it.
+   */
   async preview(source) {
     this.clear(loadingState());
     const requestId = this.#requestId;
-    const result = await this.#send("/v1/dry-run/", source).catch((error) => error);
+    let fingerprint = null;
+    const dryRun = async () => {
+      if (source.changesZone) fingerprint = await fingerprintOf("records", source.zone);
+      return this.#send(send, "/v1/dry-run/", source);
+    };
+    const result = await dryRun().catch((error) => error);
     if (requestId !== this.#requestId) return;
+    this.#fingerprint = fingerprint;
     show(
       this.element,
       result instanceof Error ? this.#renderError(result, source) : this.#renderResult(result, source),
@@ -119,14 +131,27 @@ export class ImportPreview {
     ];
   }
 
-  /** Run the previewed import. */
-  run() {
-    return this.#send("/v1/", this.source);
+  /** Run the previewed import. If the zone has changed, show the new diff and throw. */
+  async run() {
+    const { source, result: reviewed } = this;
+    if (!source.changesZone) return this.#send(send, "/v1/", source);
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
+      try {
+        return await this.#send(sendIf(this.#fingerprint), "/v1/", source);
+      } catch (error) {
+        if (error.code !== "changed_since") throw error;
+      }
+      await this.preview(source);
+      // A paste leaves other records alone, so a change to those is no conflict.
+      const hasSameEffect = JSON.stringify(this.result?.rrsets) === JSON.stringify(reviewed.rrsets);
+      if (source.part !== "/paste" || !hasSameEffect) break;
+    }
+    throw conflictError("the zone has changed since the preview. Review the new diff");
   }
 
-  #send(apiPrefix, { zone, part, query, body }) {
+  #send(sendRequest, apiPrefix, { zone, part, query, body }) {
     const path = zoneRoute(zone, `${part}?${new URLSearchParams(query)}`).replace("/v1/", apiPrefix);
-    return send("POST", path, body, { timeoutMs: IMPORT_TIMEOUT_MS });
+    return sendRequest("POST", path, body, { timeoutMs: IMPORT_TIMEOUT_MS });
   }
 
   #renderError({ status, body, message }, source) {

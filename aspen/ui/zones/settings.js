@@ -2,14 +2,16 @@
 
 import { json, send } from "../api.js";
 import { button, diffList, notify, SaveBar } from "../changes.js";
-import { detailList, h, note, show } from "../dom.js";
+import { detailList, h, note, redraw, show } from "../dom.js";
 import { field, input, select } from "../form.js";
 import { pluralize, stripDot } from "../format.js";
+import { live } from "../live.js";
 import { mayWrite, mayWriteIn } from "../rights.js";
+import { conflictError, fingerprintOf, save, sendIf } from "../save.js";
 import { catalogSection } from "./catalog.js";
 import { splitList, zoneRoute } from "./hosts.js";
 import { loadFormDraft, saveFormDraft } from "./kept.js";
-import { secondariesSection, updateSettings } from "./secondaries.js";
+import { secondariesSection } from "./secondaries.js";
 import { VIEWS_HINT, VIEWS_LABEL } from "./views/private.js";
 import { callout, findingSentence, formatRelativeTime, withFindings } from "./wording.js";
 
@@ -54,8 +56,16 @@ function splitRules(text) {
   return rules.filter(Boolean);
 }
 
-const differ = (names, a, b) => names.some((name) => toText(a[name]) !== toText(b[name]));
 const displayValue = (name, value) => toText(value, name) || SETTINGS[name][2];
+
+/** Change some of a zone's settings from `seen` to `edited`, and return the updated zone. See `save`. */
+export function saveSettings({ name }, seen, edited) {
+  const read = async () => (await json(zoneRoute(name))).settings;
+  const labels = Object.fromEntries(Object.entries(SETTINGS).map(([setting, [label]]) => [setting, label]));
+  return save({ kind: "zone", name, read, labels }, seen, edited, (sendIfUnchanged, settings) =>
+    sendIfUnchanged("PATCH", zoneRoute(name), { settings }, { repeatable: true }),
+  );
+}
 
 function primariesSection(zone, reload) {
   const { name, member_of: catalog } = zone;
@@ -68,11 +78,14 @@ function primariesSection(zone, reload) {
   };
   const route = zoneRoute(name, "/primaries");
   const promote = async () => {
-    const { serial } = await send("DELETE", route);
+    await send("DELETE", route);
+    const sendIfUnedited = sendIf(await fingerprintOf("records", name));
     const undoPromotion = async () => {
-      if ((await json(zoneRoute(name))).serial !== serial)
-        throw new Error("Could not undo: the zone has been edited since, and those edits would be lost.");
-      await send("POST", route, { primaries, replace: true }).then(reload);
+      await sendIfUnedited("POST", route, { primaries, replace: true }).catch((error) => {
+        if (error.code !== "changed_since") throw error;
+        throw conflictError("the zone has been edited since, and an undo would lose those edits");
+      });
+      await reload();
     };
     await reload();
     notify(`${stripDot(name)} is now a primary zone.`, { undo: undoPromotion });
@@ -85,18 +98,19 @@ function primariesSection(zone, reload) {
     h(
       "p",
       { class: "buttons" },
-      mayWriteIn(zone, "zone") && button("Retransfer", retransfer),
-      mayWrite("zone", "*") && button("Promote to primary", promote),
+      mayWriteIn(zone, "zone") && button("Retransfer", retransfer, { "data-key": "retransfer" }),
+      mayWrite("zone", "*") && button("Promote to primary", promote, { "data-key": "promote" }),
     ),
   ];
 }
 
 /** Create the settings fields and their save bar. */
-function editor(zone, reload) {
+function editor(zone, reload, signal) {
   const key = `settings-${zone.name}`;
   const draft = loadFormDraft(key);
   const controls = {};
-  let { settings } = zone;
+  /** The settings as the user saw them. Those that the user isn't editing follow the zone. */
+  const settings = { ...zone.settings };
   const value = (name) => {
     const { value: text, valueAsNumber: number } = controls[name];
     if (RULE_LISTS.includes(name)) return splitRules(text);
@@ -117,33 +131,24 @@ function editor(zone, reload) {
       saveBar.show(pluralize(names.length, "unsaved change"), diffList(lines), `Save ${summary}`);
     else saveBar.hide();
   };
-  const save = async () => {
+  const submit = async () => {
     const names = changed();
-    const original = settings;
+    const previous = pick(names, (name) => settings[name]);
     if (!controls.default_ttl_s.reportValidity()) return;
     const updates = pick(names, value);
-    ({ settings } = await json(zoneRoute(zone.name)));
-    if (differ(names, original, settings)) {
-      draw();
-      throw new Error("Someone else has changed these settings. Review the new diff.");
-    }
-    const saved = await updateSettings(zone, updates).catch((error) => {
+    const saved = await saveSettings(zone, previous, updates).catch((error) => {
       const label = SETTINGS[error.body?.field]?.[0];
       throw label ? new Error(`${label}: ${error.message}`) : error;
     });
     for (const name of names) controls[name].isTouched = toText(value(name)) !== toText(updates[name]);
     draw(); // Preserves anything typed while the save was pending.
     await reload();
-    const previous = pick(names, (name) => original[name]);
-    const undo = async () => {
-      if (differ(names, saved.settings, (await json(zoneRoute(zone.name))).settings))
-        throw new Error("Could not undo: these settings have changed again.");
-      await updateSettings(zone, previous).then(reload);
-    };
+    const stored = pick(names, (name) => saved.settings[name]);
+    const undo = () => saveSettings(zone, stored, previous).then(reload);
     notify(...withFindings(`Saved ${pluralize(names.length, "change")}.`, saved, { undo }));
   };
   const saveBar = new SaveBar({
-    save,
+    save: submit,
     discard: () => {
       saveFormDraft(key);
       return reload();
@@ -160,29 +165,53 @@ function editor(zone, reload) {
     });
     return field(label, control, hint);
   });
+  const followZone = () => {
+    for (const [name, control] of Object.entries(controls)) {
+      if (control.isTouched || toText(settings[name]) === toText(zone.settings[name])) continue;
+      settings[name] = zone.settings[name];
+      control.value = toText(settings[name], name);
+    }
+  };
+  live.subscribe(followZone, signal);
   draw();
   return [fields, saveBar.element];
 }
 
-export function mount(root, { zone, reload, signal }) {
+function readOnlySettings(zone) {
   const read = ([name, [label]]) => [label, displayValue(name, zone.settings[name])];
   const scope = zone.catalog ? "all zones" : "the whole zone";
   const permissionNote = note(`Read-only access. Editing requires write permission for ${scope}.`);
-  const shown = [detailList(Object.entries(SETTINGS).map(read), "facts even"), permissionNote];
-  const [fields, saveBar] = mayWriteIn(zone, "zone") ? editor(zone, reload) : [shown];
-  const missing = zone.missing_keys.map((key) =>
-    callout("warn", `The TSIG key ${stripDot(key)} doesn’t exist.`),
-  );
-  const warnings = zone.warnings.map((warning) =>
-    callout(...WARNINGS[warning.rule], findingSentence(warning)),
-  );
+  return [detailList(Object.entries(SETTINGS).map(read), "facts even"), permissionNote];
+}
+
+function warnings(zone) {
+  return [
+    zone.warnings.map((warning) => callout(...WARNINGS[warning.rule], findingSentence(warning))),
+    zone.missing_keys.map((key) => callout("warn", `The TSIG key ${stripDot(key)} doesn’t exist.`)),
+  ];
+}
+
+export function mount(root, { zone, reload, signal }) {
+  /** Create a part that is drawn again when its data changes. The zone's page keeps `zone` current. */
+  const part = (getData, render) => {
+    const element = h("div", { class: "step" });
+    live.subscribe(() => redraw(element, getData(), render), signal);
+    return element;
+  };
+  const [fields, saveBar] = mayWriteIn(zone, "zone")
+    ? editor(zone, reload, signal)
+    : [part(() => zone.settings, () => readOnlySettings(zone))];
   const halves = [
     [
-      zone.secondary && primariesSection(zone, reload),
-      zone.consumer && catalogSection(zone, reload, signal),
-      secondariesSection(zone, reload),
+      zone.secondary && part(() => zone.secondary, () => zone.secondary && primariesSection(zone, reload)),
+      zone.consumer && part(() => zone.consumer, () => zone.consumer && catalogSection(zone, reload)),
+      part(() => zone.settings, () => secondariesSection(zone, reload)),
     ],
-    [h("h2", null, "Queries and access control"), warnings, missing, fields],
+    [
+      h("h2", null, "Queries and access control"),
+      part(() => [zone.warnings, zone.missing_keys], () => warnings(zone)),
+      fields,
+    ],
   ].map((half) => h("div", { class: "step" }, half));
   show(root, h("div", { class: "halves" }, halves), saveBar);
 }

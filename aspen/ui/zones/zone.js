@@ -1,6 +1,7 @@
 // The page of one zone, with its header and tabs. It polls the zone to pick up changes made by others.
 
 import { json } from "../api.js";
+import { keepCurrent } from "../current.js";
 import {
   badge,
   breadcrumbs,
@@ -14,7 +15,6 @@ import {
   tabLinks,
 } from "../dom.js";
 import { stripDot } from "../format.js";
-import { live } from "../live.js";
 import { zoneRoute } from "./hosts.js";
 import { restoreButton, variantMenu, zoneMenu } from "./menu.js";
 import { zoneWarnings } from "./overdue.js";
@@ -102,29 +102,29 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
     let failover;
     let saveController;
     let status;
-    let isPolling;
     let viewNames = [];
     const drawHead = () => {
       show(state, badges(zone, status), failover?.badge());
       const menuState = [zone.settings, zone.signed, zone.secondary?.primaries, zone.variants, zone.exists];
-      redraw(actions, menuState, () => [
+      redraw(actions, [menuState, viewNames], () => [
         viewPicker(zone, viewNames, { go, suffix: tab === "history" ? "/history" : "" }),
         view ? variantMenu(zone, { reload }) : zoneMenu(zone, { go, reload }),
       ]);
     };
     const poll = async () => {
       saveController?.draw(); // The token may have lost a permission.
-      if (isPolling) return;
-      isPolling = true;
       try {
-        Object.assign(zone, { variants: undefined, exists: undefined }, await read()); // The node may omit them.
+        const [latest, names] = await Promise.all([read(), listViewNames(signal)]);
+        for (const field of Object.keys(zone)) delete zone[field]; // The node omits those that don't apply.
+        Object.assign(zone, latest);
+        viewNames = names;
         drawHead();
         await draft?.refresh(zone);
         await failover?.poll();
       } catch (error) {
-        if (error.status === 404) reload(); // The header reports other failures.
+        if (error.status !== 404) throw error;
+        reload();
       }
-      isPolling = false;
     };
     try {
       [zone, viewNames] = await Promise.all([read(), listViewNames(signal)]);
@@ -153,7 +153,9 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
         else records = new Records(element, draft, { query, signal, go, failover });
         await draft.load();
       }
-      live.subscribe(poll, signal);
+      const failure = h("div");
+      element.before(failure);
+      keepCurrent(failure, { what: "the zone", read: poll, draw: () => redraw(failure, null, () => null), signal });
     } catch (error) {
       const restore = error.status === 404 && !view && (await restoreButton(name, reload));
       if (signal.aborted) return;
