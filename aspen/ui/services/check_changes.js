@@ -113,7 +113,7 @@ async function changeRecords(zone, changes, apiPrefix = "/v1/") {
 function deleteExpected({ name, type, ttl, data, comments = [] }) {
   // A deletion without data would delete the comments and disabled records too.
   if (!data.length) return { op: "comment", name, type, comments, expected: { comments } };
-  return { op: "delete", name, type, data, expected: { ttl, data } };
+  return { op: "delete", name, type, data, expected: { ttl, data, comments } };
 }
 
 /**
