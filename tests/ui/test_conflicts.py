@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
@@ -284,7 +285,120 @@ def delete_variant(page, node):
 # Records, secondaries and signing
 
 
+def set_www(node: NodeProcess, name: str, address: str) -> None:
+    change = {"op": "set", "name": "www", "type": "A", "data": [address]}
+    api(node, "POST", f"/v1/zones/{name}/records", {"changes": [change]})
+
+
+@case("zones/records/saving.js:SaveController")
+def edit_record(page, node):
+    zone(node, "record.example", ("www", "A", "192.0.2.1"))
+    visit(page, "zones/record.example")
+    button(page, "Edit www A").click()
+    page.keyboard.insert_text("192.0.2.2")
+    set_www(node, "record.example", "192.0.2.3")
+    return Race(page.locator(".dock .primary"), getter(node, "/v1/zones/record.example/records"))
+
+
+@case("zones/records/undo.js:undoOnServer")
+def undo_in_a_view(page, node):
+    api(node, "PUT", "/v1/views/undone", {"networks": ["10.77.0.0/16"]})
+    zone(node, "undo.example")
+    variant = "undo.example..undone"
+    for address in ("192.0.2.1", "192.0.2.2"):
+        set_www(node, variant, address)
+    visit(page, f"zones/{variant}/history")
+    button(page, "Undo the change").first.click()
+    shows(page, "This immediately")
+    set_www(node, variant, "192.0.2.3")
+    return Race(in_dialog(page, "Undo"), getter(node, f"/v1/zones/{variant}/records"))
+
+
+@case("zones/secondaries.js:add")
+def add_secondary(page, node):
+    zone(node, "added.example")
+    visit(page, "zones/added.example/settings")
+    button(page, "Add secondary").click()
+    page.get_by_label("IP address").fill("127.0.44.1:5300")
+    api(node, "PATCH", "/v1/zones/added.example", {"settings": {"notify": ["127.0.44.1:5300"]}})
+    return Race(in_dialog(page, "Add"), getter(node, "/v1/zones/added.example"), "already a secondary")
+
+
+@case("zones/secondaries.js:remove")
+def remove_secondary(page, node):
+    path = "/v1/zones/removed.example"
+    zone(node, "removed.example")
+    api(node, "PATCH", path, {"settings": {"notify": ["127.0.44.1:5300"], "transfer_acl": ["127.0.44.1"]}})
+    visit(page, "zones/removed.example/settings")
+    button(page, "Remove: 127.0.44.1").click()
+    page.get_by_label("Stop allowing transfers").check()
+    api(node, "PATCH", path, {"settings": {"notify": ["127.0.44.1:5301"]}})
+    return Race(in_dialog(page, "Remove"), getter(node, path))
+
+
+def open_signed_zone(page: Page, node: NodeProcess, name: str) -> Callable[[], object]:
+    zone(node, name)
+    api(node, "POST", f"/v1/zones/{name}/dnssec", {"policy": {"parents": ["127.0.44.1:5300"]}})
+    visit(page, f"zones/{name}/signing")
+    return lambda: itemgetter("signed", "parent_servers")(api(node, "GET", f"/v1/zones/{name}/dnssec"))
+
+
+@case("zones/signing.js:confirmAndRun")
+def switch_to_nsec3(page, node):
+    read = open_signed_zone(page, node, "nsec3.example")
+    button(page, "Switch to NSEC3").click()
+    api(node, "DELETE", "/v1/zones/nsec3.example/dnssec?force=true")
+    return Race(in_dialog(page, "Use NSEC3"), read)
+
+
+@case("zones/signing.js:editParents")
+def set_parent_servers(page, node):
+    read = open_signed_zone(page, node, "parents.example")
+    button(page, "Set parent servers").click()
+    page.get_by_role("textbox", name="Parent servers").fill("127.0.44.2:5300")
+    api(node, "POST", "/v1/zones/parents.example/dnssec", {"policy": {"parents": ["127.0.44.3:5300"]}})
+    return Race(in_dialog(page, "Save"), read)
+
+
 # Keys
+
+
+def key_reader(node: NodeProcess, key: str) -> Callable[[], object]:
+    return lambda: api(node, "GET", f"/v1/kv/{key}")["value"]
+
+
+@case("keys/editor.js:openEditor")
+def edit_key(page, node):
+    api(node, "PUT", "/v1/kv/edited", b"old")
+    visit(page, "keys/?key=edited")
+    button(page, "Edit").click()
+    page.get_by_role("textbox", name="Value").fill("mine")
+    api(node, "PUT", "/v1/kv/edited", b"theirs")
+    return Race(button(page, "Save"), key_reader(node, "edited"))
+
+
+@case("keys/folder.js:copyFolder")
+def copy_folder(page, node):
+    for key in ("source/a", "copy/a"):
+        api(node, "PUT", f"/v1/kv/{key}", b"old")
+    visit(page, "keys/source/")
+    choose(page, "Folder", "Copy")
+    page.get_by_label("Destination").fill("copy/")
+    page.get_by_label("Overwrite keys").check()
+    in_dialog(page, "Preview").click()
+    shows(page, "will be overwritten")
+    api(node, "PUT", "/v1/kv/copy/a", b"theirs")
+    return Race(in_dialog(page, "Copy"), key_reader(node, "copy/a"), "Skipped 1")
+
+
+@case("keys/folder.js:deleteFolder")
+def delete_folder(page, node):
+    api(node, "PUT", "/v1/kv/deleted/a", b"old")
+    visit(page, "keys/deleted/")
+    choose(page, "Folder", "Delete")
+    shows(page, "This can’t be undone")
+    api(node, "PUT", "/v1/kv/deleted/a", b"theirs")
+    return Race(in_dialog(page, "Delete 1 key"), key_reader(node, "deleted/a"), "Kept 1 that changed")
 
 
 # Packets and the cluster

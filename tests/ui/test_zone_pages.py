@@ -318,9 +318,41 @@ def test_a_zone_is_copied_by_and_from_another_server(page, ui_node, single, name
     button(page, "Save 1 change").click()
     shows(page, "Saved 1 change")
     button(page, "Remove").click()
-    shows(page, "No secondaries")
+    look(page, "secondary-remove")
+    page.get_by_role("button", name="Remove", exact=True).click()
+    shows(page, "Deleted its key")
+    assert key not in str(api(ui_node, "GET", "/v1/tsig-keys"))
     now = api(ui_node, "GET", f"/v1/zones/{name}")["settings"]
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
+
+
+def test_removing_a_secondary_keeps_an_earlier_permission(page, ui_node, name):
+    zone(ui_node, name)
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_acl": ["127.0.44.1"]}})
+    visit(page, f"zones/{name}/settings")
+    button(page, "Add secondary").click()
+    page.get_by_role("combobox", name="TSIG key").select_option("No key (allow by IP address)")
+    enter(page.get_by_label("IP address"), "127.0.44.1:5300")
+    shows(page, "Configuration for")
+    page.keyboard.press("Escape")
+    button(page, "Remove").click()
+    page.get_by_role("button", name="Remove", exact=True).click()
+    shows(page, "No secondaries")
+    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["transfer_acl"] == ["127.0.44.1"]
+
+
+def test_ds_record_of_an_origin(page, ui_node):
+    origin = api(ui_node, "GET", "/v1/cluster/status")["dns"]["origins"][0]
+    visit(page, "cluster")
+    link(page, origin).click()
+    button(page, "Enable DNSSEC").click()
+    shows(page, "Key tag")
+    shows(page, api(ui_node, "GET", f"/v1/zones/{origin}/dnssec")["ds"].split()[-1])
+    button(page, "Set parent servers").click()
+    enter(page.get_by_role("textbox", name="Parent servers"), "127.0.44.1:5300")
+    shows(page, "127.0.44.1:5300")
+    look(page, "signing-origin")
+    api(ui_node, "DELETE", f"/v1/zones/{origin}/dnssec?force=true")
 
 
 def test_settings_turn_on_address_rotation(page, ui_node, name):

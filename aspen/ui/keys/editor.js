@@ -157,6 +157,7 @@ export function openEditor({ element, below, key, refresh }, { was, value }, don
       const theirs = error.code === "compare_failed" ? error.body.current : await readKey(key);
       if (theirs?.mod_revision === expected?.mod_revision) throw error;
       if (valueOf(theirs) === value) return close(() => notify(`${keyText(key)} already has this value.`));
+      if (!title.isConnected) throw new Error(`someone else has changed ${keyText(key)}`);
       conflict = { theirs };
       draw();
       return saveBar.title.focus({ preventScroll: true });

@@ -2,8 +2,9 @@
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import { aside, badge, breadcrumbs, emptyState, errorState, h, heading, loadingState, note } from "../dom.js";
+import { aside, badge, breadcrumbs, emptyState, h, heading, loadingState, note } from "../dom.js";
 import { redraw, rovingFocus, show, table } from "../dom.js";
 import { field, fieldError, input } from "../form.js";
 import { formatCount, keyFromText, keyFromUrl, keyQuery, keyText } from "../format.js";
@@ -22,6 +23,7 @@ const FEED_ROWS = 40;
 // After a change, the list is reloaded with a short delay, but at most once per interval.
 const RELOAD_DELAY_MS = 120;
 const RELOAD_INTERVAL_MS = 1_500;
+const POLL_INTERVAL_MS = 30_000; // The stream of changes normally causes a reload first.
 const KEY_COLUMNS = [
   ["Key", "mono"],
   ["Revision", "number"],
@@ -149,21 +151,20 @@ export async function mount(root, { signal, go, rest, query, escaped }) {
   let timer = null;
   let reloadedAt = 0;
   let isStale = false;
+  const load = keepCurrent(listing, { what: "the keys", read, draw: onPage, signal, intervalMs: POLL_INTERVAL_MS });
 
-  async function load() {
-    try {
-      // If the token can't read this prefix, show the prefixes that it can read as folders.
-      const readablePrefixes = [...new Set(readableResources("key"))]
-        .filter((key) => key.startsWith(prefix))
-        .sort();
-      page = changes
-        ? await listKeys(prefix, separator, limit, signal)
-        : { items: readablePrefixes.map((key) => ({ key, isFolder: true })) };
-      draw();
-    } catch (error) {
-      const retry = () => go(location.hash);
-      if (!page) show(listing, errorState("Could not load the keys", error, retry));
-    }
+  async function read() {
+    if (mayRead("key", prefix)) return listKeys(prefix, separator, limit, signal);
+    // Show the prefixes that the token can read as folders.
+    const prefixes = [...new Set(readableResources("key"))].filter((key) => key.startsWith(prefix)).sort();
+    return { items: prefixes.map((key) => ({ key, isFolder: true })) };
+  }
+
+  function onPage(latest) {
+    const isFirst = !page;
+    page = latest;
+    draw();
+    if (isFirst && changes) watchChanges();
   }
 
   function draw() {
@@ -232,18 +233,21 @@ export async function mount(root, { signal, go, rest, query, escaped }) {
     load();
   }
 
-  await load();
+  function watchChanges() {
+    watch(`/v1/watch?prefix=${keyQuery(prefix)}&keys_only=true`, {
+      signal,
+      since: page.revision + 1,
+      onEvent: ({ name, data }) => name === "changes" && onChanges(data.changes),
+      onState: (connectionState, error) => {
+        feed.setConnectionState(connectionState, error);
+        if (error?.code !== "compacted") return;
+        isStale = true;
+        applyChanges();
+      },
+    });
+  }
+
   // Parse the raw query, because URLSearchParams would corrupt a key that is not UTF-8.
   const selectedKey = /(?:^|&)key=([^&]+)/.exec(escaped)?.[1];
-  if (selectedKey && !signal.aborted) value.open(keyFromUrl(selectedKey));
-  if (!changes || !page) return;
-  watch(`/v1/watch?prefix=${keyQuery(prefix)}&keys_only=true`, {
-    signal,
-    since: page.revision + 1,
-    onEvent: ({ name, data }) => name === "changes" && onChanges(data.changes),
-    onState: (connectionState, error) => {
-      feed.setConnectionState(connectionState, error);
-      if (error?.code === "compacted") load();
-    },
-  });
+  if (selectedKey) value.open(keyFromUrl(selectedKey));
 }

@@ -61,8 +61,17 @@ async function findParentZone(name, signal) {
   return zones?.find((item) => item.name !== name && !item.secondary)?.name;
 }
 
+/** An origin can be signed without having a zone. For any other name, this fails like a missing zone. */
+async function mountOrigin(root, originName, { signal, go }) {
+  const { zone: name } = await json(zoneRoute(originName, "/dnssec"), { signal });
+  const panel = h("div");
+  show(root, heading(`DNSSEC of ${toUnicode(stripDot(name))}`, "The origin of services and pkarr keys."), panel);
+  return signing(panel, { zone: { name, settings: { views: [] } }, signal, reload: () => go(location.hash) });
+}
+
 export async function mount(root, zoneName, { signal, go, query }) {
-  const zone = await json(zoneRoute(zoneName), { signal });
+  const zone = await json(zoneRoute(zoneName), { signal, allowedStatuses: [404] });
+  if (zone.error) return mountOrigin(root, zoneName, { signal, go });
   const name = toUnicode(stripDot(zone.name));
   const page = zonePage(zone.name);
   const read = async (owner, ...types) => {

@@ -4,14 +4,17 @@ import { json, send } from "../api.js";
 import { attempt, button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { badge, codeBlock, emptyState, h, note, show, table } from "../dom.js";
-import { field, fieldError, input, select } from "../form.js";
+import { field, fieldError, input, labelledCheck, select } from "../form.js";
 import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
+import { conflictError, save } from "../save.js";
 import { addressType, memberAddresses, withoutPort, zoneFileName, zoneRoute } from "./hosts.js";
+import { allZones } from "./list.js";
 import { withFindings } from "./wording.js";
 
 const COLUMNS = [["Address"], ["TSIG key", "wrap"], ["Actions", "act"]];
+const DNS_PORT = "53";
 const NEW_KEY = "Generate a new key";
 const NO_KEY = "No key (allow by IP address)";
 
@@ -95,20 +98,43 @@ async function showConfiguration(zone, target, secret) {
   });
 }
 
-/** Add or remove a secondary, along with its transfer permission, based on the zone's latest settings. */
-async function setSecondary(zone, target, isEnabled) {
-  const { settings } = await json(zoneRoute(zone.name));
-  const notify = [...settings.notify.filter((entry) => entry !== target), ...(isEnabled ? [target] : [])];
-  const grant = (entry) => stripDot(entry.split("#")[1] ?? withoutPort(entry));
-  const list = target.includes("#") ? "transfer_keys" : "transfer_acl";
-  const otherGrants = settings[list].filter((entry) => stripDot(entry) !== grant(target));
-  const isNeeded = notify.some((entry) => grant(entry) === grant(target));
-  return updateSettings(zone, { notify, [list]: isNeeded ? [...otherGrants, grant(target)] : otherGrants });
+/** Return what lets a secondary transfer the zone, as the name of a setting and the entry in it. */
+function permissionOf(target) {
+  const [server, key] = target.split("#");
+  return key ? ["transfer_keys", stripDot(key)] : ["transfer_acl", withoutPort(server)];
 }
+
+function isSameServer(a, b) {
+  const endpoint = (target) => {
+    const [server] = target.toLowerCase().split("#");
+    const port = (!addressType(server) && /:(\d+)$/.exec(server)?.[1]) || DNS_PORT;
+    return `${withoutPort(server)} ${port}`;
+  };
+  return endpoint(a) === endpoint(b);
+}
+
+/** Return the name of the key that is generated for a secondary. A `number` avoids names that are taken. */
+function generatedKeyName(zone, server, number = "") {
+  return `transfer${number}-${withoutPort(server).replace(/\W+/g, "-")}.${stripDot(zone.name)}`;
+}
+
+function hasGeneratedKey(zone, target) {
+  const [server, key = ""] = target.split("#").map(stripDot);
+  return key.replace(/^transfer\d+/, "transfer") === generatedKeyName(zone, server);
+}
+
+/** Save the settings that `edit(current)` returns. Other entries of the lists stay, whoever has added them. */
+function editSettings({ name }, edit) {
+  const subject = { kind: "zone", name, read: async () => (await json(zoneRoute(name))).settings };
+  return save(subject, {}, {}, (sendIfUnchanged, _, current) =>
+    sendIfUnchanged("PATCH", zoneRoute(name), { settings: edit(current) }, { repeatable: true }),
+  );
+}
+
+const keyRoute = (name) => `/v1/tsig-keys/${encodeURIComponent(name)}`;
 
 async function add(zone, reload) {
   const known = (await listTsigKeys()).map(({ name }) => name);
-  let saved;
   const names = new Set([...zone.settings.transfer_keys, ...known].map(stripDot));
   const address = input({ class: "mono", required: true });
   const key = select([...(mayWrite("admin") ? [NEW_KEY] : []), ...names, NO_KEY]);
@@ -116,19 +142,23 @@ async function add(zone, reload) {
     const server = address.value.trim();
     if (!addressType(withoutPort(server)))
       throw fieldError(address, "Enter an IP address, such as 192.0.2.7.");
+    const isNewKey = key.value === NEW_KEY;
     let name = key.value === NO_KEY ? "" : key.value;
-    let secret;
-    if (name === NEW_KEY) {
-      const start = `${withoutPort(server).replace(/\W+/g, "-")}.${stripDot(zone.name)}`;
-      name = `transfer-${start}`;
-      for (let number = 2; names.has(name); number += 1) name = `transfer${number}-${start}`;
+    if (isNewKey) {
+      name = generatedKeyName(zone, server);
+      for (let number = 2; names.has(name); number += 1) name = generatedKeyName(zone, server, number);
     }
     const target = name ? `${server}#${name}` : server;
+    const [list, entry] = permissionOf(target);
     // Do this first, so that a rejected change leaves no unused key behind.
-    saved = await setSecondary(zone, target, true);
-    if (key.value === NEW_KEY)
-      ({ secret } = await send("PUT", `/v1/tsig-keys/${encodeURIComponent(name)}`, {}));
-    return { target, secret };
+    const saved = await editSettings(zone, (current) => {
+      if (current.notify.some((other) => isSameServer(other, target)))
+        throw fieldError(address, "This server is already a secondary of the zone.");
+      const isAllowed = current[list].map(stripDot).includes(entry);
+      return { notify: [...current.notify, target], ...(!isAllowed && { [list]: [...current[list], entry] }) };
+    });
+    const { secret } = isNewKey ? await send("PUT", `${keyRoute(name)}?replace=false`, {}) : {};
+    return { target, secret, saved };
   };
   const content = [
     field("IP address", address, "For example, 192.0.2.7 or 192.0.2.7:5300."),
@@ -142,24 +172,69 @@ async function add(zone, reload) {
   if (!added) return;
   await showConfiguration(zone, added.target, added.secret);
   await reload();
-  notify(...withFindings("Added the secondary. Add an NS record for it so that resolvers query it.", saved));
+  const text = "Added the secondary. Add an NS record for it so that resolvers query it.";
+  notify(...withFindings(text, added.saved));
+}
+
+/** Return true if a zone's settings name a TSIG key, alone or as in `ADDRESS#KEY` and `KEY TYPES`. */
+function usesKey({ settings, secondary }, key) {
+  const entries = [...Object.values(settings).flat(), ...(secondary?.primaries ?? [])];
+  return entries.some((entry) => String(entry).split(/[# ]/).map(stripDot).includes(key));
+}
+
+/** Delete a key unless a zone still uses it, and return a sentence that says which happened. */
+async function deleteUnusedKey(key) {
+  const user = (await allZones()).find((zone) => usesKey(zone, key));
+  if (user) return `Its key stays, because ${stripDot(user.name)} uses it.`;
+  await send("DELETE", keyRoute(key), undefined, { allowedStatuses: [404] });
+  return "Deleted its key.";
+}
+
+/**
+ * Ask whether to remove a secondary. Nothing records whether its transfer permission came with it, so that is
+ * withdrawn by default only if it is for a key that was generated for this secondary.
+ */
+async function remove(zone, target, reload) {
+  const [address] = target.split("#");
+  const [list, entry] = permissionOf(target);
+  const othersIn = (settings) => settings.notify.filter((other) => other !== target);
+  const isShared = (settings) => othersIn(settings).some((other) => permissionOf(other)[1] === entry);
+  const mayWithdraw = zone.settings[list].map(stripDot).includes(entry) && !isShared(zone.settings);
+  const isGenerated = hasGeneratedKey(zone, target);
+  const deletesKey = isGenerated && mayWrite("admin");
+  const withdraw = input({ type: "checkbox", checked: mayWithdraw && isGenerated });
+  const how = list === "transfer_keys" ? `with the key ${entry}` : `from ${entry}`;
+  const label = `Stop allowing transfers ${how}${deletesKey ? ", and delete that key" : ""}`;
+  const content = [
+    h("p", null, "Aspen will no longer notify this server of changes. Remove its NS record first."),
+    mayWithdraw && labelledCheck(label, withdraw),
+  ];
+  const run = () =>
+    editSettings(zone, (current) => {
+      if (!current.notify.includes(target))
+        throw conflictError("someone else has changed or removed this secondary");
+      const kept = current[list].filter((other) => stripDot(other) !== entry);
+      return { notify: othersIn(current), ...(withdraw.checked && !isShared(current) && { [list]: kept }) };
+    });
+  if (!(await dialog(`Remove the secondary ${address}?`, content, { action: "Remove", danger: true, run })))
+    return;
+  await reload();
+  try {
+    const keyReport = deletesKey && withdraw.checked ? await deleteUnusedKey(entry) : "";
+    notify(`Removed ${address}. ${keyReport}`.trim());
+  } catch ({ message }) {
+    notify(`Removed ${address}, but not its key: ${message}.`, { kind: "warn" });
+  }
 }
 
 export function secondariesSection(zone, reload) {
   const mayChange = mayWrite("zone", "*");
-  const set = async (target, isEnabled) => {
-    await setSecondary(zone, target, isEnabled);
-    await reload();
-    notify(`${isEnabled ? "Added" : "Removed"} ${target.split("#")[0]}.`, {
-      undo: () => set(target, !isEnabled),
-    });
-  };
   const cells = (target) => {
     const [address, key = "none"] = target.split("#").map(stripDot);
     const actionButton = (text, work) =>
       button(text, work, { class: "plain", "aria-label": `${text}: ${address}` });
-    const remove = mayChange && actionButton("Remove", () => set(target, false));
-    return [address, key, [actionButton("Config", () => showConfiguration(zone, target)), remove]];
+    const removeButton = mayChange && actionButton("Remove", () => remove(zone, target, reload));
+    return [address, key, [actionButton("Config", () => showConfiguration(zone, target)), removeButton]];
   };
   const rows = zone.settings.notify.map(cells);
   const placeholder = emptyState(

@@ -3,16 +3,18 @@
 
 import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import { announce, badge, detailList, errorState, h, loadingState, note, redraw, show } from "../dom.js";
-import { labelledCheck } from "../form.js";
+import { announce, badge, detailList, h, loadingState, note, redraw, show } from "../dom.js";
+import { field, input, labelledCheck } from "../form.js";
 import { stripDot, toSentence } from "../format.js";
 import { mayWriteIn } from "../rights.js";
-import { zonePage, zoneRoute } from "./hosts.js";
-import { describeSteps, dsSection, needsRegistrar } from "./steps.js";
+import { save } from "../save.js";
+import { splitList, zonePage, zoneRoute } from "./hosts.js";
+import { describeState, describeSteps, dsSection, needsRegistrar } from "./steps.js";
 import { callout, formatDay, formatRelativeTime, isPrivateZone, wordedFor } from "./wording.js";
 
-const POLL_INTERVAL_MS = 20_000;
+const POLL_INTERVAL_MS = 10_000; // For each status, the node reads all signatures.
 const SIGNING_TIMEOUT_MS = 1_800_000;
 const INTRODUCTION =
   "Aspen signs all records and renews the signatures. You add one DS record at your registrar.";
@@ -55,6 +57,8 @@ const FORCE_DISABLE = [
   "Disable DNSSEC now",
   ["DELETE", undefined, "?force=true"],
 ];
+const PARENTS_HINT =
+  "Aspen asks these servers for the DS record, as in 192.0.2.1:53. If there are none, it finds them in DNS.";
 const PAUSED = "The next step is paused until the cluster’s clock has settled.";
 const UNSIGNED_ADVICE = " Remove that record at your registrar, or sign the zone with its key.";
 const UNCHECKED =
@@ -92,7 +96,8 @@ function keyFacts(status) {
   };
   const signatures = expires && ["Signatures", `valid until ${formatDay(expires)}`];
   const renewal = renews && ["Next renewal", formatDay(renews)];
-  return detailList([...keys.map(key), signatures, renewal, denialFact(status)]);
+  const parents = status.parent_servers?.length > 0 && ["Parent servers", status.parent_servers.join(", ")];
+  return detailList([...keys.map(key), signatures, renewal, denialFact(status), parents]);
 }
 
 function stepList(status, steps) {
@@ -128,14 +133,19 @@ export async function sign({ name }, denial) {
   justSigned = name;
 }
 
-export async function mount(root, { zone, signal, reload, isBrief }) {
+export function mount(root, { zone, signal, reload, isBrief }) {
   const name = stripDot(zone.name);
   const route = zoneRoute(zone.name, "/dnssec");
   const advice = (text) => h("p", null, wordedFor(zone, text));
   let status;
   const currentStage = () => status?.steps.find(({ state }) => state === "now")?.stage;
-  const change = (method, body, part = "") =>
-    send(method, route + part, body, { timeoutMs: SIGNING_TIMEOUT_MS }).then(draw);
+  const fieldsOf = (seen) => ({ DNSSEC: describeState(seen), "Parent servers": seen.parent_servers });
+  const subject = { kind: "signing", name: zone.name, read: () => json(route).then(fieldsOf) };
+  /** Send a request, unless the fields of `edited` have changed since the user saw the status `seen`. */
+  const change = (seen, edited, [method, body, part = ""]) =>
+    save(subject, fieldsOf(seen), edited, (sendIfUnchanged) =>
+      sendIfUnchanged(method, route + part, body, { timeoutMs: SIGNING_TIMEOUT_MS }),
+    ).then(draw);
   // The zone header also shows the DNSSEC status, so reload the whole page.
   const done = (text) => {
     notify(text);
@@ -154,16 +164,38 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     else
       done(stage === "settle" ? "The domain is new, so you can add its DS record now." : "Step completed.");
   };
-  const confirmAndRun = async ([title, explanation, action, request]) => {
-    const options = { action, run: () => change(...request), danger: title === FORCE_DISABLE[0], signal };
+  async function confirmAndRun([title, explanation, action, request]) {
+    const seen = status;
+    const run = () => change(seen, { DNSSEC: title }, request);
+    const options = { action, run, danger: title === FORCE_DISABLE[0], signal };
     if (await dialog(title, advice(explanation), options)) await reload();
-  };
+  }
+  async function editParents() {
+    const seen = status;
+    const servers = input({ class: "mono", value: seen.parent_servers?.join(", ") });
+    const run = () => {
+      const parents = splitList(servers.value);
+      // Setting a policy also cancels the disabling of DNSSEC, so the state must be unchanged too.
+      const edited = { DNSSEC: "Keep enabled", "Parent servers": parents };
+      return change(seen, edited, ["POST", { policy: { parents } }]);
+    };
+    const content = field("Parent servers", servers, PARENTS_HINT);
+    if (await dialog("Set parent servers", content, { action: "Save", run, signal }))
+      await done("Saved the parent servers.");
+  }
   const confirmButton = (choice) => button(`${choice[0]}…`, () => confirmAndRun(choice));
   const confirmDs = () => confirmAndRun(CONFIRM_DS);
-  const confirmKey = () => change("POST", { step: "key-seen" }).then(() => done("Step confirmed."));
+  const confirmKey = async () => {
+    await change(status, { DNSSEC: "Confirm the new key" }, ["POST", { step: "key-seen" }]);
+    await done("Step confirmed.");
+  };
   const actions = mayWriteIn(zone, "zone") &&
     !zone.secondary && { checkParent, confirmDs, confirmKey, checkedAt: 0 };
-  const signWith = (denial) => sign(zone, denial).then(() => done(`Signed ${name}.`));
+  const signWith = async (denial) => {
+    await change(status, { DNSSEC: "Enable" }, ["POST", { policy: { denial } }]);
+    justSigned = zone.name;
+    await done(`Signed ${name}.`);
+  };
   const enableForm = () => {
     const hadNsec3 = Boolean(status.had_nsec3);
     const usesNsec3 = h("input", { type: "checkbox", checked: hadNsec3 });
@@ -177,7 +209,8 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     if (currentStage() === "leave")
       return [button("Keep DNSSEC enabled", () => signWith()), confirmButton(FORCE_DISABLE)];
     const switchDenial = confirmButton(status.denial === "nsec3" ? SWITCH_TO_NSEC : SWITCH_TO_NSEC3);
-    return [!currentStage() && confirmButton(ROLLOVER), switchDenial, confirmButton(DISABLE)];
+    const setParents = button("Set parent servers…", editParents);
+    return [!currentStage() && confirmButton(ROLLOVER), switchDenial, setParents, confirmButton(DISABLE)];
   };
   const content = () => {
     const scope = zone.catalog ? "all zones" : "this zone";
@@ -216,18 +249,18 @@ export async function mount(root, { zone, signal, reload, isBrief }) {
     ];
     redraw(root, [{ ...status, serial: 0 }, actions], render);
   }
-  const read = () => json(route, { signal }).then(draw);
-  const initialLoad = () =>
-    read().catch((error) => show(root, errorState("Could not load the DNSSEC status", error, initialLoad)));
+  const drawAndCheckParent = (result) => {
+    draw(result);
+    if (justSigned === zone.name) root.querySelector('[data-key="check-parent"]')?.click();
+    justSigned = null;
+  };
 
   show(root, loadingState());
-  // Errors are ignored here, because the header's banner reports them.
-  const timer = setInterval(
-    () => !document.hidden && currentStage() && read().catch(() => {}),
-    POLL_INTERVAL_MS,
-  );
-  signal.addEventListener("abort", () => clearInterval(timer));
-  await initialLoad();
-  if (justSigned === zone.name) root.querySelector('[data-key="check-parent"]')?.click();
-  justSigned = null;
+  keepCurrent(root, {
+    what: "the DNSSEC status",
+    read: () => json(route, { signal }),
+    draw: drawAndCheckParent,
+    signal,
+    intervalMs: POLL_INTERVAL_MS,
+  });
 }

@@ -157,6 +157,13 @@ function describeCurrentStep(step, status, actions, zone) {
   ];
 }
 
+/** Summarize the state on which a user's decision about the zone's signing depends. */
+export function describeState({ signed, key_tag: keyTag, denial, steps }) {
+  if (!signed) return ["Disabled"];
+  const current = steps.filter(({ state }) => state === "now").map(({ stage }) => TITLES[stage][0]);
+  return [`Signed with key ${keyTag}`, denial.toUpperCase(), ...current];
+}
+
 /** Return all steps as `{state, title, body}`. */
 export function describeSteps(status, actions, zone) {
   const steps = status.steps.map((step) => ({

@@ -123,6 +123,8 @@ class SigningStatus(msgspec.Struct, frozen=True):
     """The chain of trust from the parent zone. An unsigned zone has it only if its parent is checked."""
     is_paused: bool = False
     """True if the current step waits for the cluster's clock to settle."""
+    parent_servers: tuple[str, ...] = ()
+    """The servers that the policy names to be queried for the DS record."""
 
     def with_warnings(self, *messages: Message) -> SigningStatus:
         return msgspec.structs.replace(
@@ -259,6 +261,7 @@ async def _signed_status(
         steps=() if keys is None else _step_statuses(keys.ring),
         parent="" if parent is None or parent.presigned or parent.primaries else name_to_text(parent.apex),
         needs_signed_parent=keys is not None and _parent_to_sign(signers, zone.apex, keys.ring) is not None,
+        parent_servers=() if keys is None else keys.ring.policy.parents,
         denial="nsec3" if nsec3param else "nsec",
         nsec3param=format_rdata(NSEC3PARAM, nsec3param) if nsec3param else "",
     )

@@ -1,13 +1,15 @@
 // The History tab, which lists a zone's changes with their authors.
 
 import { button, diffList } from "../../changes.js";
-import { emptyState, errorState, h, loadingState, note, redraw, show } from "../../dom.js";
+import { keepCurrent } from "../../current.js";
+import { emptyState, h, loadingState, note, redraw, show } from "../../dom.js";
 import { formatCount, pluralize, toSentence } from "../../format.js";
 import { formatRelativeTime } from "../wording.js";
 import { editRestriction } from "./records.js";
 import { authorName, entryDiff, isAnnotation, loadFullEntry, prepareUndo, readHistory } from "./undo.js";
 
 const PAGE_SIZE = 30;
+const POLL_INTERVAL_MS = 30_000; // A change of the records normally causes a reload first.
 const PREVIEW_LINES = 4; // Diff lines shown before an entry is expanded.
 const SOURCE_LABELS = {
   powerdns: "via the PowerDNS API",
@@ -107,7 +109,7 @@ export function mountHistory(root, draft) {
     );
   };
   const draw = () => {
-    const earlier = more && button("Show older changes", () => read(true), { "data-key": "earlier" });
+    const earlier = more && button("Show older changes", showOlder, { "data-key": "earlier" });
     const state = [entries.map(({ number }) => number), expanded.size, draft.pendingUndo?.number];
     const placeholder = emptyState("No changes in the last 90 days");
     redraw(list, state, () => [
@@ -115,25 +117,28 @@ export function mountHistory(root, draft) {
       h("p", { class: "buttons" }, earlier),
     ]);
   };
-  const read = async (earlier) => {
-    const page = await readHistory(draft, {
-      limit: PAGE_SIZE,
-      delegations: true,
-      ...(earlier && { before: entries.at(-1).number }),
-    });
+  const read = (query) => readHistory(draft, { limit: PAGE_SIZE, delegations: true, ...query });
+  const addPage = (page, isOlder) => {
     // Keep the entries already loaded if they are contiguous with the new page.
-    const isContiguous = earlier || entries?.some(({ number }) => number === page.changes.at(-1)?.number);
+    const isContiguous = isOlder || entries?.some(({ number }) => number === page.changes.at(-1)?.number);
     const all = new Map(
       [...(isContiguous ? entries : []), ...page.changes].map((other) => [other.number, other]),
     );
     entries = [...all.values()].sort((a, b) => b.number - a.number);
-    if (earlier || !isContiguous) more = page.more;
+    if (isOlder || !isContiguous) more = page.more;
     draw();
   };
-  const refresh = () => {
+  const showOlder = async () => addPage(await read({ before: entries.at(-1).number }), true);
+  const readNewest = () => {
     version = loadedVersion();
-    read().catch((error) => entries || show(list, errorState("Could not load the history", error, refresh)));
+    return read();
   };
+  const refresh = keepCurrent(list, {
+    what: "the history",
+    read: readNewest,
+    draw: addPage,
+    signal: draft.signal,
+    intervalMs: POLL_INTERVAL_MS,
+  });
   draft.addEventListener("change", () => (loadedVersion() === version ? entries && draw() : refresh()));
-  refresh();
 }

@@ -6,6 +6,7 @@ import { diffList, notify } from "../../changes.js";
 import { dialog } from "../../dialog.js";
 import { announce, h, refocus } from "../../dom.js";
 import { pluralize } from "../../format.js";
+import { conflictError } from "../../save.js";
 import { formatRelativeTime } from "../wording.js";
 import { alignRecords, liveComments, liveRecords, rrsetKey, sameContent, servedRecords } from "./draft.js";
 import { findingText, warningList } from "./findings.js";
@@ -109,7 +110,10 @@ async function undoOnServer(draft, { number, at_ms }) {
     warningList(preview.warnings.map((finding) => [findingText(draft.zone, finding)])),
     ptrOffers.render(),
   ];
-  const run = () => send("POST", `${draft.path}/undo`, { number });
+  const run = () =>
+    send("POST", `${draft.path}/undo`, { number }).catch((error) => {
+      throw error.code === "changed_since" ? conflictError(error.message) : error;
+    });
   if (
     !(await dialog(`Undo the change made ${formatRelativeTime(at_ms)}?`, content, {
       action: "Undo",
