@@ -125,7 +125,7 @@ class Folders:
         step = await self._read_step(request, keys_only=False)
         for entry in step.entries:  # Fail before the first write.
             _destination(entry.key, request.prefix, request.to)
-        return await _write_step(step, partial(self._plan_copy, request), write)
+        return await _write_step(step, partial(self._plan_copy, request, step.progress.revision), write)
 
     async def delete(self, request: FolderDelete, write: Write) -> FolderChanged:
         """Delete the next part of a folder."""
@@ -147,17 +147,22 @@ class Folders:
         progress = earlier or _Progress(read[-1].revision)
         return _Step([entry for entry in entries if entry.key > progress.last_key], progress, next_after)
 
-    def _plan_copy(self, request: FolderCopy, entries: list[KvEntry]) -> tuple[KvTxn, int]:
+    def _plan_copy(self, request: FolderCopy, revision: int, entries: list[KvEntry]) -> tuple[KvTxn, int]:
         compares = []
         puts = []
         for entry in entries:
             key = _destination(entry.key, request.prefix, request.to)
             if entry.lease and self._has_ended(entry.lease):
                 continue
-            if not request.overwrite:
-                if self._exists(key):
-                    continue
+            current = self.reader.get(key)
+            if current is None:
                 compares.append(Compare(key, CompareTarget.VERSION, Comparison.EQUAL, 0))
+            elif request.overwrite and current.mod_revision <= revision:
+                compares.append(
+                    Compare(key, CompareTarget.MOD_REVISION, Comparison.EQUAL, current.mod_revision)
+                )
+            else:
+                continue
             puts.append(TxnPut(key, entry.value, entry.lease))
         return KvTxn(tuple(compares), tuple(puts)), len(entries) - len(puts)
 

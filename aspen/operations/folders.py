@@ -58,7 +58,8 @@ class FolderCopy(FolderDelete, frozen=True, forbid_unknown_fields=True, kw_only=
     to: _Key
     """The prefix that replaces `prefix` in the copies."""
     overwrite: bool = False
-    """True to replace the keys that already exist at the destination, instead of skipping them."""
+    """True to replace the keys that already exist at the destination, instead of skipping them. A key that
+    was written after `revision` is still skipped."""
 
 
 class FolderChanged(msgspec.Struct, frozen=True):

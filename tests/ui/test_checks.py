@@ -90,6 +90,27 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     assert records(ui_node, name) == {"A": [SECOND]}
 
 
+def test_undone_failover_can_be_repeated_and_its_check_ended(page, ui_node, servers, width):
+    name = f"undone{width}.example"
+    check = f"/v1/checks/www-undone{width}-example"
+    zone(ui_node, name, ("www", "A", FIRST))
+    for is_repeat, answer in ((False, "Cancel"), (True, "End check")):
+        open_form(page, name, FIRST, servers.port)
+        press(page, "Review")
+        shows(page, "This replaces the health check" if is_repeat else "Review the failover")
+        press(page, "Save")
+        shows(page, "serving primary addresses")
+        visit(page, f"zones/{name}/history")
+        button(page, "Undo the change").first.click()
+        page.get_by_role("region", name="Unsaved changes").get_by_role("button", name="Save").click()
+        shows(page, "No ALIAS follows this check any more")
+        look(page, "check-unused")
+        press(page, answer)
+        assert records(ui_node, name) == {"A": [FIRST]}
+    shows(page, "Ended the health check")
+    assert ui_node.request("GET", check).status == 404
+
+
 def test_records_page_shows_the_state_of_a_failover_name(page, ui_node, servers, width):
     service = f"state{width}"
     name = f"{service}.example"

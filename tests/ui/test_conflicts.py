@@ -285,7 +285,7 @@ def delete_variant(page, node):
 # Records, secondaries and signing
 
 
-def set_www(node: NodeProcess, name: str, address: str) -> None:
+def set_address(node: NodeProcess, name: str, address: str) -> None:
     change = {"op": "set", "name": "www", "type": "A", "data": [address]}
     api(node, "POST", f"/v1/zones/{name}/records", {"changes": [change]})
 
@@ -296,7 +296,7 @@ def edit_record(page, node):
     visit(page, "zones/record.example")
     button(page, "Edit www A").click()
     page.keyboard.insert_text("192.0.2.2")
-    set_www(node, "record.example", "192.0.2.3")
+    set_address(node, "record.example", "192.0.2.3")
     return Race(page.locator(".dock .primary"), getter(node, "/v1/zones/record.example/records"))
 
 
@@ -306,11 +306,11 @@ def undo_in_a_view(page, node):
     zone(node, "undo.example")
     variant = "undo.example..undone"
     for address in ("192.0.2.1", "192.0.2.2"):
-        set_www(node, variant, address)
+        set_address(node, variant, address)
     visit(page, f"zones/{variant}/history")
     button(page, "Undo the change").first.click()
     shows(page, "This immediately")
-    set_www(node, variant, "192.0.2.3")
+    set_address(node, variant, "192.0.2.3")
     return Race(in_dialog(page, "Undo"), getter(node, f"/v1/zones/{variant}/records"))
 
 

@@ -343,7 +343,7 @@ def test_removing_a_secondary_keeps_an_earlier_permission(page, ui_node, name):
 
 def test_ds_record_of_an_origin(page, ui_node):
     origin = api(ui_node, "GET", "/v1/cluster/status")["dns"]["origins"][0]
-    visit(page, "cluster")
+    visit(page, "cluster/load")
     link(page, origin).click()
     button(page, "Enable DNSSEC").click()
     shows(page, "Key tag")

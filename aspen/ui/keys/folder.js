@@ -116,6 +116,7 @@ async function copyFolder(prefix, separator, signal, open) {
     h("p", null, describeSize(preview)),
     conflicts > 0 && h("p", null, `${pluralize(conflicts, "existing key")} will be ${outcome}.`),
     keyList(preview, line),
+    overwrite && note("Keys that are written after this preview are skipped."),
     leased > 0 && note(`${pluralize(leased, "key has", "keys have")} a lease, which the copy will share.`),
   ];
   const request = { prefix: btoa(prefix), to: btoa(to), overwrite, revision };

@@ -117,16 +117,16 @@ function deleteExpected({ name, type, ttl, data, comments = [] }) {
 }
 
 /**
- * Validate the form of a new check with a dry run, and return the response. `startedService` is a check that
- * an earlier attempt to save this form has left behind, and that may therefore be replaced.
+ * Validate the form of a new check with a dry run, and return the response. If `mayReplace` accepts the status
+ * of an existing check with that name, the response has its configuration as `replaced`.
  */
-async function previewNewCheck(form, startedService) {
+async function previewNewCheck(form, mayReplace = () => false) {
   const config = form.readConfig();
   const service = form.readService();
   const existing = await readCheck(service);
-  if (existing.config && service !== startedService)
+  if (existing.config && !mayReplace(existing))
     throw fieldError(form.service, "a service with this name already has a health check");
-  return previewCheck(service, config);
+  return { ...(await previewCheck(service, config)), replaced: existing.config ?? null };
 }
 
 /**
@@ -173,17 +173,17 @@ export async function failOver(zone, name, rrsets, signal) {
     ...rrsets.map(deleteExpected),
     { op: "set", name, type: "ALIAS", ttl: config.ttl_s, data: [names[0]], expected: {} },
   ];
-  let startedService = null;
 
   const preview = async () => {
-    const result = await previewNewCheck(form, startedService);
+    // An earlier failover or a failed attempt may have left a check that no name follows.
+    const result = await previewNewCheck(form, ({ aliases }) => !aliases.length);
     if (!result.names.length) throw new Error("services have no DNS names, because the node has no origin");
     const { warnings } = await changeRecords(zone, aliasChange(result), "/v1/dry-run/");
     return { ...result, warnings: warnings.filter(({ rule }) => rule in AUDIENCE_WARNINGS) };
   };
 
   const review = async (result) => {
-    const { service, config, names, warnings } = result;
+    const { service, config, names, warnings, replaced } = result;
     const owner = toUnicode(relativeName(name, splitView(zone).name));
     const removed = rrsets.flatMap(({ type, data }) => data.map((address) => ["-", owner, type, address]));
     const longestTtl = Math.max(...rrsets.map(({ ttl }) => ttl));
@@ -192,25 +192,29 @@ export async function failOver(zone, name, rrsets, signal) {
       h("h3", { class: "diff-title" }, `Zone ${displayName(zone)}`),
       diffList([...removed, ["+", owner, "ALIAS", names[0]]], "Changes to the records"),
       warnings.map((finding) => callout("warn", AUDIENCE_WARNINGS[finding.rule], findingSentence(finding))),
-      checkReview(null, result),
+      replaced && callout("warn", `This replaces the health check of ${service}, which no ALIAS follows.`),
+      checkReview(replaced, result),
       longestTtl > config.ttl_s &&
         note(`Resolvers may cache the current records for up to ${formatTtl(longestTtl)} after you save.`),
       progress,
     ];
+    let stored = replaced;
+    const store = async (edited) => {
+      await saveCheck(service, stored, edited);
+      stored = edited;
+    };
     const run = async () => {
       setText(progress, "Waiting for the first results…");
       try {
-        const leftover = service === startedService && (await readCheck(service)).config;
-        await saveCheck(service, leftover || null, config);
-        startedService = service;
+        await store(config);
         const status = await firstResults(service);
         const hasPassed = status.addresses.some(({ state }) => state === "passing");
         if (!hasPassed && !(await confirmWithoutPassing(name, status))) {
-          await saveCheck(service, config, null);
+          await store(replaced);
           return false;
         }
         await changeRecords(zone, aliasChange(result)).catch(async (error) => {
-          if (error.code === "conflict") await saveCheck(service, config, null);
+          if (error.code === "conflict") await store(replaced);
           throw error;
         });
         return true;
@@ -257,7 +261,7 @@ function replaceAlias({ name, target, ttl }, addresses, config) {
 const servedAddresses = (addresses) => addresses.filter(({ in_dns }) => in_dns).map(({ address }) => address);
 
 /** Ask whether to end a check, saying what happens to the service's names. Resolves to true if it ended. */
-export async function endCheck(service, signal) {
+export async function endCheck(service, signal, reason = "") {
   const [{ config, addresses, aliases, names }, { instances }] = await Promise.all([
     json(checkRoute(service), { signal }),
     json(`/v1/services/${service}`, { signal }),
@@ -300,9 +304,15 @@ export async function endCheck(service, signal) {
       await sendIfUnchanged("DELETE", checkRoute(service));
     });
   const count = pluralize(addresses.length, "address", "addresses");
-  const content = [h("p", null, `The voters will stop checking ${count}.`), effect];
+  const content = [h("p", null, reason, `The voters will stop checking ${count}.`), effect];
   const options = { action: "End check", danger: true, run, signal };
   const hasEnded = await dialog(`End the health check of ${service}?`, content, options);
   if (hasEnded) notify(`Ended the health check of ${service}.`);
   return hasEnded;
+}
+
+/** Ask whether to end the check of a service, if it has one that no ALIAS follows. */
+export async function offerToEndUnusedCheck(service) {
+  const { config, aliases } = await readCheck(service);
+  if (config && !aliases.length) await endCheck(service, undefined, "No ALIAS follows this check any more. ");
 }

@@ -48,11 +48,6 @@ function escapeName(name) {
   return name.replace(/\\\D|[^\w./\\-]/g, escape);
 }
 
-/** Update some of a zone's settings, and return the updated zone. */
-export function updateSettings({ name }, settings) {
-  return send("PATCH", zoneRoute(name), { settings }, { repeatable: true });
-}
-
 const listTsigKeys = async () => (mayWrite("admin") ? (await json("/v1/tsig-keys")).keys : []);
 
 async function showConfiguration(zone, target, secret) {

@@ -6,7 +6,7 @@ import { badge, h, note } from "../../dom.js";
 import { pluralize, stripDot } from "../../format.js";
 import { live } from "../../live.js";
 import { identity, mayRead } from "../../rights.js";
-import { checkPage } from "../../services/check_changes.js";
+import { checkPage, offerToEndUnusedCheck } from "../../services/check_changes.js";
 import { callout } from "../wording.js";
 import { toUnicode } from "./names.js";
 
@@ -29,7 +29,7 @@ const SERVICE_NAME =
  * @property {number} lease A checked address has none.
  */
 
-/** @param {Alias} alias */
+/** @param {{target: string}} alias */
 const parseTarget = ({ target }) => SERVICE_NAME.exec(target.toLowerCase())?.groups ?? {};
 
 /**
@@ -150,6 +150,19 @@ export class FailoverNames extends EventTarget {
       omitted > 0 && note(`To see ${pluralize(omitted, "more name")}, filter by the type ALIAS.`),
     ];
   }
+}
+
+/**
+ * After a change has replaced these RRsets, offer to end each health check that has lost its last ALIAS.
+ * @param {{type: string, data: string[]}[]} oldRrsets
+ */
+export async function offerToEndChecks(oldRrsets) {
+  if (!identity.admin) return;
+  const targets = oldRrsets.filter(({ type }) => type === "ALIAS").flatMap(({ data }) => data);
+  const aliases = targets.map((target) => ({ name: "", target, addresses: [] }));
+  const own = aliases.filter((alias) => parseTarget(alias).service && isOwnService(alias, null));
+  for (const service of new Set(own.map((alias) => parseTarget(alias).service)))
+    await offerToEndUnusedCheck(service);
 }
 
 /**

@@ -1,13 +1,22 @@
 // The save bar of a zone. It shows the diff of the unsaved changes, validates them, and saves them.
 
 import { send } from "../../api.js";
-import { diffList, notify, SaveBar } from "../../changes.js";
+import { attempt, diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
 import { pluralize, toSentence } from "../../format.js";
 import { fullName } from "../views/names.js";
 import { zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
-import { liveComments, liveRecords, recordRows, rrsetKey, sameContent, sameRecords } from "./draft.js";
+import {
+  liveComments,
+  liveRecords,
+  recordRows,
+  rrsetKey,
+  sameContent,
+  sameRecords,
+  servedRecords,
+} from "./draft.js";
+import { offerToEndChecks } from "./failover.js";
 import { toWarning, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
 import { PtrOffers } from "./ptr.js";
@@ -211,6 +220,7 @@ export class SaveController {
     const ptrReport = await this.#ptrOffers.save(ptrChanges);
     notify(`${saved} ${ptrReport}`.trim(), { undo, kind: this.#ptrOffers.hasFailed ? "warn" : "well" });
     draft.load().catch(() => {}); // If this fails, the next poll reloads the records.
+    attempt(() => offerToEndChecks(changes.map(({ type, was }) => ({ type, data: servedRecords(was) }))));
   }
 
   #discard() {

@@ -9,6 +9,7 @@ import { pluralize } from "../../format.js";
 import { conflictError } from "../../save.js";
 import { formatRelativeTime } from "../wording.js";
 import { alignRecords, liveComments, liveRecords, rrsetKey, sameContent, servedRecords } from "./draft.js";
+import { offerToEndChecks } from "./failover.js";
 import { findingText, warningList } from "./findings.js";
 import { displayNameIn } from "./names.js";
 import { PtrOffers } from "./ptr.js";
@@ -125,6 +126,7 @@ async function undoOnServer(draft, { number, at_ms }) {
   const ptrReport = await ptrOffers.save();
   notify(`Undid the change. ${ptrReport}`.trim(), { kind: ptrOffers.hasFailed ? "warn" : "well" });
   if (!draft.signal.aborted) await draft.load();
+  await offerToEndChecks(removed);
 }
 
 /** Return the newest entries of the history, up to the first that matches `isTarget`. */
