@@ -77,7 +77,7 @@ def ntfy(tmp_path, ca):
 def test_alarm_and_recovery_arrive_once(tmp_path, ca, ntfy):
     cluster = Cluster(tmp_path, 1)
     (node,) = cluster
-    node.settings["SSL_CERT_FILE"] = str(ca.file)
+    node.settings |= {"SSL_CERT_FILE": str(ca.file), "REQUESTS_CA_BUNDLE": ""}
 
     def register(passing):
         instance = json.dumps({"addresses": ["192.0.2.1"], "passing": passing}).encode()
