@@ -44,7 +44,7 @@ def condition_query(operation: Operation) -> dict[str, str]:
     if _PUBLISHES.get() and any(parameter.name == "publish" for parameter in operation.parameters):
         query["publish"] = "true"
     fingerprint = _FINGERPRINT.get()
-    if fingerprint is None or operation.idempotency in (None, Exempt.NO_CHANGE):
+    if fingerprint is None or operation.idempotency in (None, Exempt.NO_CHANGE, Exempt.TEST):
         return query
     if IF_UNCHANGED not in operation.parameters:
         raise TypeError(f"{operation.route} can't be used inside `if_unchanged`")
