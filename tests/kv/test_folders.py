@@ -57,6 +57,15 @@ async def test_copy_overwrites_only_on_request(client, overwrite, value, skipped
     assert await stored(client, b"new/") == {b"new/a": value, b"new/b/c": b"22", b"new/\xff": b"\xff"}
 
 
+async def test_copy_spares_keys_written_after_its_revision(client):
+    await client.kv_put("new/a", "old")
+    revision = (await client.kv_put("new/b/c", "old")).revision
+    await client.kv_put("new/a", "theirs")
+    copied = await client.kv_copy_folder("app/", "new/", overwrite=True, revision=revision)
+    assert (copied.changed, copied.skipped) == (2, 1)
+    assert await stored(client, b"new/") == {b"new/a": b"theirs", b"new/b/c": b"22", b"new/\xff": b"\xff"}
+
+
 async def test_folder_is_copied_into_itself_once(client):
     assert (await client.kv_copy_folder("app/", "app/backup/")).changed == 3
     assert len(await stored(client, b"app/")) == 6

@@ -285,6 +285,11 @@ def delete_variant(page, node):
 # Records, secondaries and signing
 
 
+def own_address(node: NodeProcess) -> str:
+    """The node stands in for secondaries and parents, so that it sends nothing elsewhere."""
+    return f"{HOST}:{node.dns_port}"
+
+
 def set_address(node: NodeProcess, name: str, address: str) -> None:
     change = {"op": "set", "name": "www", "type": "A", "data": [address]}
     api(node, "POST", f"/v1/zones/{name}/records", {"changes": [change]})
@@ -319,8 +324,8 @@ def add_secondary(page, node):
     zone(node, "added.example")
     visit(page, "zones/added.example/settings")
     button(page, "Add secondary").click()
-    page.get_by_label("IP address").fill("127.0.44.1:5300")
-    api(node, "PATCH", "/v1/zones/added.example", {"settings": {"notify": ["127.0.44.1:5300"]}})
+    page.get_by_label("IP address").fill(own_address(node))
+    api(node, "PATCH", "/v1/zones/added.example", {"settings": {"notify": [own_address(node)]}})
     return Race(in_dialog(page, "Add"), getter(node, "/v1/zones/added.example"), "already a secondary")
 
 
@@ -328,17 +333,17 @@ def add_secondary(page, node):
 def remove_secondary(page, node):
     path = "/v1/zones/removed.example"
     zone(node, "removed.example")
-    api(node, "PATCH", path, {"settings": {"notify": ["127.0.44.1:5300"], "transfer_acl": ["127.0.44.1"]}})
+    api(node, "PATCH", path, {"settings": {"notify": [own_address(node)], "transfer_acl": [HOST]}})
     visit(page, "zones/removed.example/settings")
-    button(page, "Remove: 127.0.44.1").click()
+    button(page, f"Remove: {HOST}").click()
     page.get_by_label("Stop allowing transfers").check()
-    api(node, "PATCH", path, {"settings": {"notify": ["127.0.44.1:5301"]}})
+    api(node, "PATCH", path, {"settings": {"notify": [f"{own_address(node)}#their-key"]}})
     return Race(in_dialog(page, "Remove"), getter(node, path))
 
 
 def open_signed_zone(page: Page, node: NodeProcess, name: str) -> Callable[[], object]:
     zone(node, name)
-    api(node, "POST", f"/v1/zones/{name}/dnssec", {"policy": {"parents": ["127.0.44.1:5300"]}})
+    api(node, "POST", f"/v1/zones/{name}/dnssec", {"policy": {"parents": [own_address(node)]}})
     visit(page, f"zones/{name}/signing")
     return lambda: itemgetter("signed", "parent_servers")(api(node, "GET", f"/v1/zones/{name}/dnssec"))
 
@@ -355,8 +360,8 @@ def switch_to_nsec3(page, node):
 def set_parent_servers(page, node):
     read = open_signed_zone(page, node, "parents.example")
     button(page, "Set parent servers").click()
-    page.get_by_role("textbox", name="Parent servers").fill("127.0.44.2:5300")
-    api(node, "POST", "/v1/zones/parents.example/dnssec", {"policy": {"parents": ["127.0.44.3:5300"]}})
+    page.get_by_role("textbox", name="Parent servers").fill("")
+    api(node, "POST", "/v1/zones/parents.example/dnssec", {"policy": {"denial": "nsec3"}})
     return Race(in_dialog(page, "Save"), read)
 
 

@@ -328,20 +328,20 @@ def test_a_zone_is_copied_by_and_from_another_server(page, ui_node, single, name
 
 def test_removing_a_secondary_keeps_an_earlier_permission(page, ui_node, name):
     zone(ui_node, name)
-    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_acl": ["127.0.44.1"]}})
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_acl": [HOST]}})
     visit(page, f"zones/{name}/settings")
     button(page, "Add secondary").click()
     page.get_by_role("combobox", name="TSIG key").select_option("No key (allow by IP address)")
-    enter(page.get_by_label("IP address"), "127.0.44.1:5300")
+    enter(page.get_by_label("IP address"), f"{HOST}:{ui_node.dns_port}")
     shows(page, "Configuration for")
     page.keyboard.press("Escape")
     button(page, "Remove").click()
     page.get_by_role("button", name="Remove", exact=True).click()
     shows(page, "No secondaries")
-    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["transfer_acl"] == ["127.0.44.1"]
+    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["transfer_acl"] == [HOST]
 
 
-def test_ds_record_of_an_origin(page, ui_node):
+def test_ds_record_of_an_origin(page, ui_node, registry):
     origin = api(ui_node, "GET", "/v1/cluster/status")["dns"]["origins"][0]
     visit(page, "cluster/load")
     link(page, origin).click()
@@ -349,8 +349,8 @@ def test_ds_record_of_an_origin(page, ui_node):
     shows(page, "Key tag")
     shows(page, api(ui_node, "GET", f"/v1/zones/{origin}/dnssec")["ds"].split()[-1])
     button(page, "Set parent servers").click()
-    enter(page.get_by_role("textbox", name="Parent servers"), "127.0.44.1:5300")
-    shows(page, "127.0.44.1:5300")
+    enter(page.get_by_role("textbox", name="Parent servers"), registry.address)
+    shows(page, registry.address)
     look(page, "signing-origin")
     api(ui_node, "DELETE", f"/v1/zones/{origin}/dnssec?force=true")
 

@@ -235,7 +235,9 @@ async def copy(
     )
     text = f"copied {pluralize(copied.changed, 'key')}"
     if copied.skipped:
-        reason = "lease has ended" if overwrite else "copy already exists (see --overwrite)"
+        reason = "copy already exists (see --overwrite)"
+        if overwrite:
+            reason = "lease has ended, or whose copy was written in the meantime"
         text += f", skipped {copied.skipped} whose {reason}"
     nodes.show({"copied": copied.changed, "skipped": copied.skipped, "revision": copied.revision}, text)
 

@@ -10,7 +10,7 @@ import { emptyState, h, loadingState, note, redraw, show, table } from "../dom.j
 import { field, fieldError, input, labelledCheck, select } from "../form.js";
 import { identity } from "../rights.js";
 import { save } from "../save.js";
-import { allZones } from "../zones/list.js";
+import { allZones } from "../zones/all.js";
 
 const COLUMNS = [
   ["Name", "strong"],

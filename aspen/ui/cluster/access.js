@@ -20,7 +20,7 @@ import { field, fieldError, input, select } from "../form.js";
 import { formatDateTime, stripDot } from "../format.js";
 import { save } from "../save.js";
 import { NODE_URL } from "../session.js";
-import { allZones } from "../zones/list.js";
+import { allZones } from "../zones/all.js";
 import {
   describeResource,
   PERMISSION_LABELS,

@@ -1,6 +1,5 @@
 // The zone list, and the routing of the pages under #/zones.
 
-import { json } from "../api.js";
 import { button } from "../changes.js";
 import { keepCurrent } from "../current.js";
 import {
@@ -19,10 +18,11 @@ import {
 import { input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { live } from "../live.js";
-import { identity, mayRead, mayWrite, readableResources } from "../rights.js";
+import { identity, mayRead, mayWrite } from "../rights.js";
 import { naturalKey, SortOrder } from "../sorting.js";
+import { allZones } from "./all.js";
 import { replaceAddress } from "./bulk.js";
-import { asciiName, isReverseZone, zonePage, zoneRoute } from "./hosts.js";
+import { asciiName, isReverseZone, zonePage } from "./hosts.js";
 import { NetworkFilter } from "./networks.js";
 import * as forwarding from "./forwarding.js";
 import * as newZone from "./new.js";
@@ -50,22 +50,6 @@ export function mount(root, context) {
   if (name === "forwarding") return forwarding.mount(root, context);
   if (part === "registrar") return registrar.mount(root, decodeURIComponent(name), context);
   return zone.mount(root, context);
-}
-
-export async function allZones(signal) {
-  if (!mayRead("zone", "*")) {
-    const ignoreNotFound = (error) => (error.status === 404 ? [] : Promise.reject(error));
-    const readZone = (name) => json(zoneRoute(name, "?consistency=stale"), { signal }).catch(ignoreNotFound);
-    return (await Promise.all([...new Set(readableResources("zone"))].sort().map(readZone))).flat();
-  }
-  const zones = [];
-  for (let more = true; more;) {
-    const after = zones.length ? `&after=${encodeURIComponent(zones.at(-1).name)}` : "";
-    const page = await json(`/v1/zones?consistency=stale${after}`, { signal });
-    zones.push(...page.zones);
-    more = page.more;
-  }
-  return zones;
 }
 
 /** Return the kind and the text of a zone's status badge. */

@@ -9,8 +9,8 @@ import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { conflictError, save } from "../save.js";
+import { allZones } from "./all.js";
 import { addressType, memberAddresses, withoutPort, zoneFileName, zoneRoute } from "./hosts.js";
-import { allZones } from "./list.js";
 import { withFindings } from "./wording.js";
 
 const COLUMNS = [["Address"], ["TSIG key", "wrap"], ["Actions", "act"]];
