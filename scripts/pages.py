@@ -16,7 +16,6 @@ In cli.md, configuration.md and python-api.md, only the text between `BEGIN` and
 
 from __future__ import annotations
 
-import ast
 import asyncio
 import dataclasses
 import inspect
@@ -68,7 +67,7 @@ from aspen.config.listen_addresses import LISTEN_SETTINGS
 from aspen.config.sections import PkarrConfig
 from aspen.config.shared import shareable_settings
 from aspen.config.sources import NODE_DEFAULTS, option_settings
-from aspen.config.values import Sharing, struct_setting_types
+from aspen.config.values import Sharing, field_docs, struct_setting_types
 from aspen.node import Node, bootstrap_node
 from aspen.operations import kv_types
 
@@ -90,28 +89,6 @@ def _replace_generated(page: str, blocks: Iterable[str]) -> str:
     before, _, rest = page.partition(BEGIN)
     _, _, after = rest.partition(END)
     return before + "\n\n".join([BEGIN, *blocks, END]) + after
-
-
-def field_docs(cls: type) -> dict[str, str]:
-    """Map each attribute of a class to the docstring below it, joined into one line.
-
-    Python discards attribute docstrings, so they are read from the source.
-    """
-    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(cls))).body
-    assert isinstance(definition, ast.ClassDef)
-    docs: dict[str, str] = {}
-    name = ""
-    for statement in definition.body:
-        if isinstance(statement, ast.AnnAssign):
-            name = ast.unparse(statement.target)
-        elif isinstance(statement, ast.Assign):
-            name = ast.unparse(statement.targets[0])
-        elif name and isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
-            docs[name] = " ".join(str(statement.value.value).split())
-            name = ""
-        else:
-            name = ""
-    return docs
 
 
 class _Verbatim(str):

@@ -74,6 +74,8 @@ _SUMMARIES: Final = {
     (DNSSEC, "nsec3_disabled"): "switched from NSEC3 to NSEC",
     (MEMBER, "listed"): "node {name} was a member when the audit log began",
     (MEMBER, "removal_requested"): "removal of node {name} requested",
+    (MEMBER, "damage_accepted"): "damaged data of node {name} accepted",
+    (MEMBER, "clock_confirmed"): "clock of node {name} confirmed",
     ("cluster", "restored"): "cluster restored from a backup",
     ("cluster", "recovered"): "cluster recovered from quorum loss",
     ("token", "deleted"): "token {name} revoked",

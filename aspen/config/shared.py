@@ -19,7 +19,7 @@ from aspen.config.cluster import ClusterBootstrapConfig, setting_types, shareabl
 from aspen.config.received import read_received
 from aspen.config.sections import HttpsConfig
 from aspen.config.sources import LoadedConfig, convert_value, suggestion
-from aspen.config.values import Sharing, declared_settings, settings, shortened
+from aspen.config.values import Sharing, declared_settings, field_docs, settings, shortened
 from aspen.errors import ConfigError
 
 Values = Mapping[str, Any]
@@ -35,6 +35,15 @@ _OWN_CERTIFICATE_SETTINGS: Final = ("cert_mode", "domains", "letsencrypt_prod", 
 def shareable_settings() -> dict[str, Sharing]:
     declared = declared_settings(ClusterBootstrapConfig)
     return {name: setting.sharing for name, setting in declared.items() if setting.sharing is not None}
+
+
+@cache
+def shareable_descriptions() -> dict[str, str]:
+    """Return the docstring of each shareable setting, in which names and values are between backticks."""
+    declared = declared_settings(ClusterBootstrapConfig)
+    return {
+        name: field_docs(declared[name].section)[name.rpartition(".")[2]] for name in shareable_settings()
+    }
 
 
 def default_config() -> ClusterBootstrapConfig:

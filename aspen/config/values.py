@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import re
+import textwrap
 import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -129,6 +132,8 @@ SharedAtStart = Annotated[T, Sharing.AT_START]
 
 class DeclaredSetting(NamedTuple):
     type: Any
+    section: Any
+    """The struct that has the setting as a field."""
     sharing: Sharing | None = None
 
 
@@ -143,14 +148,37 @@ def declared_settings(struct: type[msgspec.Struct], prefix: str = "") -> dict[st
         if sections:
             declared |= declared_settings(sections[0], f"{path}.")
         elif path == "data_dir":
-            declared[path] = DeclaredSetting(str | None)  # a `Path` can only come from Python
+            declared[path] = DeclaredSetting(str | None, struct)  # a `Path` can only come from Python
         elif arguments and isinstance(arguments[-1], Sharing):
             base_type, *constraints, sharing = arguments
             unmarked = Annotated[base_type, *constraints] if constraints else base_type
-            declared[path] = DeclaredSetting(unmarked, sharing)
+            declared[path] = DeclaredSetting(unmarked, struct, sharing)
         else:
-            declared[path] = DeclaredSetting(annotation)
+            declared[path] = DeclaredSetting(annotation, struct)
     return declared
+
+
+@cache
+def field_docs(cls: type) -> dict[str, str]:
+    """Map each attribute of a class to the docstring below it, joined into one line.
+
+    Python discards attribute docstrings, so they are read from the source.
+    """
+    (definition,) = ast.parse(textwrap.dedent(inspect.getsource(cls))).body
+    assert isinstance(definition, ast.ClassDef)
+    docs: dict[str, str] = {}
+    name = ""
+    for statement in definition.body:
+        if isinstance(statement, ast.AnnAssign):
+            name = ast.unparse(statement.target)
+        elif isinstance(statement, ast.Assign):
+            name = ast.unparse(statement.targets[0])
+        elif name and isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
+            docs[name] = " ".join(str(statement.value.value).split())
+            name = ""
+        else:
+            name = ""
+    return docs
 
 
 def struct_setting_types(struct: type[msgspec.Struct], prefix: str = "") -> dict[str, Any]:

@@ -9,8 +9,9 @@ QUERY_TOP_DEFAULT: Final = 10
 QUERY_TOP_MAX: Final = 100
 # The names of this many clients are looked up in one step, between which other requests are served.
 QUERY_CLIENT_NAMES_SLICE: Final = 16
-# The room in each time bucket for the names that are asked with another type than A.
-QUERY_NAME_TYPES_BYTES: Final = 32 * 1_024
+# The room in each time bucket for the names that are asked with another type than A, and the same again for
+# the clients of failing names.
+QUERY_NAME_DETAILS_BYTES: Final = 32 * 1_024
 # A member that doesn't answer a request within this time is reported as left out.
 QUERY_MEMBER_TIMEOUT_MS: Final = 3_000
 # A node works on at most this many summaries of its statistics at once.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from aspen.base.z32 import encode_key
 from aspen.checks.store import CHECK_CONFIGS
 from aspen.cluster.live_config import SHARED_VALUES
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -13,6 +14,8 @@ from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Caller
 from aspen.http.tokens import STORED_TOKENS, check_token_name
 from aspen.operations.registry import parse_service
+from aspen.pkarr.core.packet import parse_key
+from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.idempotency.conditions import Aspect, Subject
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
@@ -33,6 +36,10 @@ def find_subject(caller: Caller, kind: str, name: str) -> Subject:
         if kind == "signing":
             return Subject(Aspect.SIGNING, SEALED_RINGS.prefix, apex)
         return Subject(Aspect.ZONE, CONSUMER_CONFIGS.prefix, apex)
+    if kind in ("allowed-key", "denied-key"):
+        caller.require_access("packets", write=False)
+        key_list = ALLOWED if kind == "allowed-key" else DENIED
+        return Subject(Aspect.SETTING, key_list.name(encode_key(parse_key(name))))
     if kind in ("view", "forward"):
         caller.require_access(ALL_ZONES, write=False)
     elif caller.is_scoped:

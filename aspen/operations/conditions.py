@@ -19,6 +19,8 @@ KINDS: Final = (
     "token",
     "tsig-key",
     "config",
+    "allowed-key",
+    "denied-key",
 )
 
 IF_UNCHANGED: Final = Parameter(
@@ -40,6 +42,6 @@ FINGERPRINT: Final = Operation(
         Parameter("kind", "The kind of object.", KINDS, required=True),
         Parameter("name", "The object's name.", required=True),
     ),
-    right=Permission.ANY_ZONE,
+    right=Permission.ANY_TOKEN,
     tag="cluster",
 )

@@ -32,6 +32,8 @@ class SettingState(msgspec.Struct, frozen=True, kw_only=True):
 
 class SharedSetting(msgspec.Struct, frozen=True, kw_only=True):
     name: str
+    description: str = ""
+    """What the setting does. Names and values are between backticks."""
     type: str
     """The allowed values, in words."""
     default: Any

@@ -25,6 +25,7 @@ from aspen.operations import (
     PathParameter,
     Permission,
 )
+from aspen.operations.conditions import IF_UNCHANGED
 
 SIGNED_PACKET: Final = "application/x-pkarr-signed-packet"
 RELAY_PAYLOAD: Final = "application/pkarr.org/relays#payload"
@@ -269,6 +270,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
             f"Add a key to the list of {name} keys",
             f"The key was added. {effect}",
             body=reason,
+            parameters=(IF_UNCHANGED,),
             idempotency=Idempotency.ONE_CHANGE,
             status=204,
         ),
@@ -277,6 +279,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
             f"Remove a key from the list of {name} keys",
             "The key was removed.",
             errors={404: "The key is not on the list."},
+            parameters=(IF_UNCHANGED,),
             idempotency=Idempotency.ONE_CHANGE,
             status=204,
         ),

@@ -34,8 +34,9 @@ class QueryCount(msgspec.Struct, frozen=True):
     rcode: str = ""
     """The response code of a failing name."""
     example_client: str = ""
-    """For a name, a client with the same zone and views as most of its queries. It may not have asked for
-    this name. It is empty if none is known, and for a reader without `zone:*`."""
+    """For a name, a client with the same zone and views as most of its queries. For a failing name, it is
+    the one that has asked most, if that is known. Otherwise, it may not have asked for this name. It is empty
+    if none is known, and for a reader without `zone:*`."""
     usual_type: str = ""
     """For a name that is seldom asked with the type A, its most frequent type, if that is known."""
     client_name: str = ""

@@ -13,6 +13,8 @@ let toastShownAt = 0;
 /**
  * Show a toast and announce it to screen readers. It stays until the next toast or page. If `undo` is given,
  * the toast has an Undo button, bound to Ctrl+Z. `kind` is a badge kind.
+ * @param {string} text
+ * @param {{undo?: (() => unknown) | false, kind?: string}} [options]
  */
 export function notify(text, { undo, kind = "well" } = {}) {
   const previousFocus = document.activeElement;

@@ -16,7 +16,7 @@ import {
   truncatedId,
 } from "./dom.js";
 import { formatCount, keyFromUrl, keyText, pluralize, visibleText } from "./format.js";
-import { PUBLIC_KEY } from "./packets/packets.js";
+import { PUBLIC_KEY } from "./packets/key_lists.js";
 import { mayRead } from "./rights.js";
 import { zonePage } from "./zones/hosts.js";
 import { displayNameIn } from "./zones/records/names.js";

@@ -385,6 +385,8 @@ async def test_a_single_node_stops_until_its_data_is_accepted(nodes, no_periodic
         assert await accept_damage(node)
         assert not await accept_damage(node)
         await settled(node)
+        summaries = [entry.summary for entry in (await client.audit()).entries]
+        assert summaries.count("damaged data of node 1 accepted") == 1
         assert [chunk async for chunk in client.backup()]
     assert await answer_of(node) == WRONG
     await signatures_verified(node)

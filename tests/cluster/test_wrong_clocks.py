@@ -200,6 +200,8 @@ def test_a_clock_that_was_corrected_during_a_restart_needs_confirmation(alone, b
     wait_until(lambda: validates(node, "during"), "postdated signatures are replaced")
     wait_until(lambda: clock_check(node)["status"] == "healthy", "the clock is healthy")
     assert not node.cli_json("cluster", "confirm-clock")["changed"]
+    actions = [entry["action"] for entry in node.request("GET", "/v1/audit").json["entries"]]
+    assert actions.count("clock_confirmed") == (by in ("command", "dashboard"))
 
 
 def test_a_forward_jump_of_a_single_node_deletes_nothing(alone):

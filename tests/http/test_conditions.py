@@ -103,6 +103,11 @@ async def test_settings(node):
         config = {"check": f"tcp:{node.address[1]}", "addresses": ["127.0.0.1"], "ttl_s": 10 + number}
         return "PUT", "/v1/checks/web", config
 
+    def listed(path, number):
+        return "PUT", path, b"reason %d" % number
+
+    key = "y" * 52
+    allowed, denied = f"/v1/packets/allowed/{key}", f"/v1/packets/denied/{key}"
     await require(node, view(1))
     await require(node, ("PUT", "/v1/tokens/ci", {"read": ["cluster"]}))
     for kind, name, write, path in (
@@ -112,6 +117,8 @@ async def test_settings(node):
         ("token", "ci", token, "/v1/tokens/ci"),
         ("tsig-key", "Key.", tsig_key, "/v1/tsig-keys/key"),
         ("check", "web", check, "/v1/checks/web"),
+        ("allowed-key", key, partial(listed, allowed), allowed),
+        ("denied-key", key, partial(listed, denied), denied),
     ):
         await assert_guarded(node, kind, name, write, write(3))
         await assert_guarded(node, kind, name, write, delete(path))

@@ -16,14 +16,14 @@ PUBLIC = [
     r"GET /v1/packets/watch",
 ]
 FOR_ANY_TOKEN = [
-    r"GET /v1/(audit|idempotency|problems|search|tokens/{name})",
+    r"GET /v1/(audit|fingerprint|idempotency|problems|search|tokens/{name})",
     r"POST /v1/(parse|(dry-run/)?replace-address)",
 ]
 """Their handlers check each item, which the tests of those features cover."""
 ROUTES_BY_RESOURCE = {
     "keys:": [r"\w+ /v1/(kv|txn|watch|folders|leases|services|prometheus/services)\b.*"],
     "zone:*": [
-        r"\w+ /v1/(dry-run|zones|zone-defaults|reverse-zones|views|forwards|query-as|fingerprint)\b.*",
+        r"\w+ /v1/(dry-run|zones|zone-defaults|reverse-zones|views|forwards|query-as)\b.*",
         r"GET /v1/apply-context",
         r"\w+ /api(?!.*/tsigkeys).*",
     ],

@@ -55,7 +55,7 @@ def test_small_company_is_counted_exactly():
     for window in ("24h", "1h", "5m"):
         summary = summary_of(statistics, window, START + 70)
         assert counts(summary.names) == dict.fromkeys(names, 2) | {names[7]: 3}
-        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN", "0.0.3.31", "AAAA"),)
+        assert summary.failing.rows == (Row(names[7], 1, "NXDOMAIN", "10.0.0.1", "AAAA"),)
         assert counts(summary.types) == {"A": 8_000, "AAAA": 1}
         assert (summary.total, len(summary.clients.rows), estimated(summary)) == (8_001, 801, set())
     busy_steps = {point.start_s - START: point.rcodes for point in summary.series if point.rcodes}
@@ -172,6 +172,12 @@ def test_example_client_comes_from_the_scope_and_node_that_asked_most():
     merged = merge([quiet, busy, quiet], 10)
     assert merged.names.rows == (Row("www.corp.", 15, "", "10.0.0.1"),)
     assert merged.failing.rows == (Row("www.corp.", 6, "NXDOMAIN", "10.0.0.2"),)
+
+
+def test_example_client_of_a_missing_name_has_asked_for_it():
+    missing = query("typo.corp", rcode=NXDOMAIN, client=bytes((10, 0, 0, 2)))
+    summary = summary_of(counted(*[query()] * 9, missing))
+    assert summary.failing.rows == (Row("typo.corp.", 1, "NXDOMAIN", "10.0.0.2"),)
 
 
 def test_totals_stay_exact_with_more_zones_than_fit():

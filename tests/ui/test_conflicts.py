@@ -409,6 +409,44 @@ def delete_folder(page, node):
 # Packets and the cluster
 
 
+@case("packets/key_lists.js:edit")
+def edit_allowed_key(page, node):
+    key = "y" * 52
+    api(node, "PUT", f"/v1/packets/allowed/{key}", b"laptop")
+    visit(page, "packets")
+    button(page, f"Edit allowed key {key}").click()
+    page.get_by_role("textbox", name="Reason").fill("old laptop")
+    api(node, "PUT", f"/v1/packets/allowed/{key}", b"server")
+    return Race(in_dialog(page, "Save"), getter(node, "/v1/packets/allowed"))
+
+
+@case("packets/key_lists.js:edit")
+def deny_key(page, node):
+    key = "o" * 52
+    visit(page, f"packets/{key}")
+    button(page, "Deny this key").click()
+    api(node, "PUT", f"/v1/packets/denied/{key}", b"spam")
+    return Race(in_dialog(page, "Deny"), getter(node, "/v1/packets/denied"), "already denied")
+
+
+@case("cluster/settings.js:set")
+def set_setting(page, node):
+    visit(page, "cluster/settings")
+    button(page, "Set dns_server.rrl_slip").click()
+    page.get_by_role("textbox", name="rrl_slip").fill("3")
+    api(node, "PATCH", "/v1/config", {"set": {"rrl_slip": 4}})
+    return Race(in_dialog(page, "Set for the cluster"), getter(node, "/v1/config"))
+
+
+@case("cluster/settings.js:unset")
+def unset_setting(page, node):
+    api(node, "PATCH", "/v1/config", {"set": {"future_secs": 100}})
+    visit(page, "cluster/settings")
+    button(page, "Unset pkarr.future_secs").click()
+    api(node, "PATCH", "/v1/config", {"set": {"future_secs": 200}})
+    return Race(in_dialog(page, "Unset"), getter(node, "/v1/config"))
+
+
 # Notifications
 
 

@@ -118,6 +118,7 @@ def test_membership_changes(browser, tmp_path, request):
 
         button(page, "Add member").click()
         ticket = page.get_by_text("aspen setup --join").inner_text().split()[3]
+        shows(page, "That doesn’t copy the admin token")
         look_twice("add")
         new = NodeProcess(4, tmp_path / "new")
         new.settings = {"ASPEN_TICKET": ticket, "ASPEN_NODE_NAME": "db-4"}

@@ -202,12 +202,23 @@ def test_lookup_asks_the_question_that_was_meant(page, ui_node):
         ("192.0.2.21", "four.office.lan."),
         ("2001:DB8::a", "six.office.lan."),
         (f"_iroh.{packet.z32}.aspen.local", "user-data=hello"),
+        ("https://ann@example.net:8443/path", "example.net. is in none of the client's zones"),
         ("example.org", "the client isn't in dns_server.forward_for"),
     ):
         enter(page.get_by_label("Domain name"), question)
         shows(page, answer)
     shows(page, f"The client is {STRANGER}. That is your browser’s address")
     look(page, "queries-lookup-self")
+
+
+def test_lookup_says_why_a_service_has_no_addresses(page):
+    for instance, passing in (("one", True), ("two", False)):
+        send(page, "PUT", f"/v1/services/web/{instance}?ttl_ms=600000", addresses=[HOST], passing=passing)
+    send(page, "PATCH", "/v1/services/web/one", drained=True)
+    visit(page, "queries/lookup?name=web.service.aspen.local")
+    shows(page, "instances of web: 1 drained, 1 failing")
+    expect(page.get_by_role("list", name="Steps").get_by_role("link")).to_have_text(["Open service"])
+    look(page, "queries-lookup-service")
 
 
 def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
@@ -239,6 +250,11 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
 
     button(page, "Pause").click()
     wait_until(lambda: not ui_node.recorder._watches, "pausing ends the watch")
+    link(page, "www.shop.example").click()
+    expect(link(page, "Open zone")).to_be_visible()
+    page.go_back()
+    expect(rows(page, "Live queries")).to_have_count(3)
+    expect(state).to_have_text("paused")
     button(page, "Resume").click()
     expect(state).to_have_text("live")
     forwarded = link(page, "dc1.office.lan").get_attribute("href")
@@ -261,7 +277,13 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
     if page.viewport_size["width"] == NARROW:
         button(page, "Filters (1)").click()
     page.get_by_label("Zone").clear()
+    enter(page.get_by_label("Client or network"), "Reception.office.lan")
+    expect(page).to_have_url(re.compile(f"client={STAFF}$"))
+    expect(state).to_have_text("live")
+    if page.viewport_size["width"] == NARROW:
+        button(page, "Filters (1)").click()
     enter(page.get_by_label("Client or network"), "127.30.0.0/16")
+    expect(page).to_have_url(re.compile("client=127.30"))
     expect(state).to_have_text("live")
 
     def ask_and_count() -> int:

@@ -258,7 +258,7 @@ def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
     visit(page, f"packets/{'y' * 52}", token(ui_node, packet.z32, read=["packets"]))
     shows(page, "No packet found")
     expect(link(page, packet.z32)).to_be_visible()
-    expect(button(page, re.compile("Deny|Allow"))).to_have_count(0)
+    expect(button(page, re.compile("Deny|Allow|Edit|Remove|Delete"))).to_have_count(0)
 
 
 def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):

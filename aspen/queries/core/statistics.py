@@ -43,9 +43,11 @@ _LAYOUTS: Final[dict[Window, _Layout]] = {
     "24h": _Layout(86_400, 3_600, 1_800),
 }
 # The tables of a bucket. The key of a name or a step ends with a byte for the response code.
-_NAMES, _CLIENTS, _TYPES, _STEPS, _NODE_TYPES, _NODE_STEPS, _NAME_TYPES = _TABLES = range(7)
+_NAMES, _CLIENTS, _TYPES, _STEPS, _NODE_TYPES, _NODE_STEPS, _NAME_TYPES, _ASKERS = _TABLES = range(8)
 _TYPE_BYTES: Final = 2
 """A key of `_NAME_TYPES` is a type other than A, followed by a key of `_NAMES`."""
+_ASKER_BYTES: Final = 17
+"""A key of `_ASKERS` is a client's length and padded address, followed by a failing key of `_NAMES`."""
 _USUAL_TYPE_SHARE: Final = 0.75
 """Browsers ask for A, AAAA and HTTPS together. Only above this share do other types say more than A."""
 _NO_SCOPE: Final = b""
@@ -66,8 +68,8 @@ def _encode_scope(scope: Scope) -> bytes:
 def _capacity_bytes(table: int) -> int:
     if table in (_NODE_TYPES, _NODE_STEPS):
         return limits.QUERY_NODE_TABLE_BYTES
-    if table == _NAME_TYPES:
-        return limits.QUERY_NAME_TYPES_BYTES
+    if table in (_NAME_TYPES, _ASKERS):
+        return limits.QUERY_NAME_DETAILS_BYTES
     return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else limits.QUERY_TABLE_BYTES
 
 
@@ -136,6 +138,7 @@ class Statistics:
         names = []
         name_types = []
         clients = []
+        askers = []
         # These have few values, so it pays to add them up before they go into the tables of each window.
         kinds: dict[tuple[bytes, int, int], int] = {}
         for scope, name, qtype, rcode, client, weight in queries:
@@ -143,14 +146,23 @@ class Statistics:
             names.append(((encoded, name + rcode.to_bytes()), weight))
             if qtype != A:
                 name_types.append(((encoded, qtype.to_bytes(_TYPE_BYTES) + name + rcode.to_bytes()), weight))
-            clients.append(((encoded, self._prefixes.shorten(client)), weight))
+            shortened = self._prefixes.shorten(client)
+            clients.append(((encoded, shortened), weight))
+            if rcode and shortened:
+                asker = (len(shortened).to_bytes() + shortened).ljust(_ASKER_BYTES)
+                askers.append(((encoded, asker + name + rcode.to_bytes()), weight))
             kind = (encoded, qtype, rcode)
             kinds[kind] = kinds.get(kind, 0) + weight
         is_estimate = not is_complete or sum(kinds.values()) > len(queries)
         for ring in self._rings.values():
             ring.current.is_estimate |= is_estimate
             tables = ring.current.tables
-            for table, samples in ((_NAMES, names), (_NAME_TYPES, name_types), (_CLIENTS, clients)):
+            for table, samples in (
+                (_NAMES, names),
+                (_NAME_TYPES, name_types),
+                (_CLIENTS, clients),
+                (_ASKERS, askers),
+            ):
                 for key, weight in samples:
                     tables[table].add(key, weight, 1)
             for (encoded, qtype, rcode), count in kinds.items():
@@ -311,16 +323,25 @@ class _Totals:
     def _example_clients(
         self, buckets: list[_PackedBucket], scopes: Mapping[bytes, Counter[bytes]]
     ) -> Generator[None, None, dict[bytes, bytes]]:
-        """For each key, find the client of its main scope that has the highest count in any bucket."""
+        """For each key, find the client of its main scope that has the highest count in any bucket.
+
+        For a failure, only its own queries count, unless they have been evicted.
+        """
         main_scopes = {key: max(counts, key=counts.__getitem__) for key, counts in scopes.items()}
         busiest = dict.fromkeys(main_scopes.values(), (0, b""))
+        askers: dict[bytes, tuple[int, bytes]] = {}
         for bucket in buckets:
             yield
+            for scope, items in self._read(bucket, _ASKERS).items():
+                for item, count in items.items():
+                    key = item[_ASKER_BYTES:]
+                    if main_scopes.get(key) == scope:
+                        askers[key] = max(askers.get(key, (0, b"")), (count, item[1 : 1 + item[0]]))
             for scope, clients in self._read(bucket, _CLIENTS).items():
                 if scope in busiest:
                     known = ((count, client) for client, count in clients.items() if client)
                     busiest[scope] = max([busiest[scope], *known])
-        return {key: busiest[scope][1] for key, scope in main_scopes.items()}
+        return {key: askers.get(key, busiest[scope])[1] for key, scope in main_scopes.items()}
 
     def rankings(self, prefixes: ClientPrefixes, limit: int) -> Iterator[tuple[str, _RankingSteps]]:
         def rank(table: int, counts: Mapping[bytes, int], to_text: Callable[[bytes], str]) -> _RankingSteps:

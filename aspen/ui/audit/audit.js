@@ -2,7 +2,8 @@
 
 import { json } from "../api.js";
 import { button, diffList } from "../changes.js";
-import { emptyState, errorState, h, heading, loadingState, note, refocus, show } from "../dom.js";
+import { keepCurrent } from "../current.js";
+import { emptyState, h, heading, loadingState, note, redraw, refocus, show } from "../dom.js";
 import { Filters } from "../filters.js";
 import { formatCount, formatDateTime, stripDot, toSentence, visibleText } from "../format.js";
 import { live } from "../live.js";
@@ -12,6 +13,7 @@ export const title = "Audit log";
 
 const PAGE_SIZE = 50;
 const MAX_REQUESTS_PER_PAGE = 10; // A request ends early if few entries match.
+const FILTERED_REFRESH_MS = 30_000; // A filter may have to read the whole log.
 const PREVIEW_LINES = 4; // Diff lines shown before an entry is expanded.
 const KINDS = {
   records: "Records",
@@ -123,39 +125,54 @@ function entryItem(entry, query) {
   );
 }
 
-export async function mount(root, { signal, query, go }) {
+export function mount(root, { signal, query, go }) {
   const scope = mayRead("admin")
     ? "Newest first."
     : "Newest first. Only changes to what you may read are listed.";
   const results = h("div", null, loadingState());
   show(root, heading(title, scope), filterForm(query, go), results);
   const list = h("ol", { class: "audit", "aria-label": "Changes" });
+  let newest = null; // The number of the newest entry in the list, or 0 if it is empty.
+  let next = null;
 
-  /** Append a page of entries, and return the first of them. */
-  async function load(before) {
-    const { entries, next } = await readPage(query, before, signal);
-    const items = entries.map((entry) => entryItem(entry, query));
+  /** Add the entries that have appeared since the last read. If they fill a page, start again with them. */
+  function drawNewest(page) {
+    const entries = page.entries.filter(({ number }) => number > newest);
+    if (newest === null || entries.length === PAGE_SIZE) {
+      list.replaceChildren();
+      next = page.next;
+    }
+    list.prepend(...entries.map((entry) => entryItem(entry, query)));
+    newest = entries[0]?.number ?? newest ?? 0;
+    drawFrame();
+  }
+
+  async function showOlder() {
+    const page = await readPage(query, next, signal);
+    const items = page.entries.map((entry) => entryItem(entry, query));
     list.append(...items);
+    next = page.next;
+    drawFrame(items.length === 0);
+    refocus(items[0]);
+  }
+
+  function drawFrame(hasFoundNothing = false) {
     const isEmpty = !list.children.length;
-    const older = button(items.length ? "Show older changes" : "Keep searching", async () =>
-      refocus(await load(next)),
-    );
     const nothing = query.size ? "No changes match these filters" : "No changes have been recorded yet";
-    show(
-      results,
+    const older = () =>
+      button(isEmpty || hasFoundNothing ? "Keep searching" : "Show older changes", showOlder);
+    redraw(results, [isEmpty, next], () => [
       !isEmpty && list,
       isEmpty && (next === null ? emptyState(nothing) : note("None of the most recent changes match.")),
-      next !== null && h("p", { class: "buttons" }, older),
-    );
-    return items[0];
+      next !== null && h("p", { class: "buttons" }, older()),
+    ]);
   }
 
-  try {
-    await load(null);
-  } catch (error) {
-    show(
-      results,
-      errorState("Could not load the audit log", error, () => go(location.hash)),
-    );
-  }
+  keepCurrent(results, {
+    what: "the audit log",
+    read: () => readPage(query, null, signal),
+    draw: drawNewest,
+    signal,
+    intervalMs: query.size ? FILTERED_REFRESH_MS : 0,
+  });
 }

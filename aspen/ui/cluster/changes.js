@@ -50,7 +50,10 @@ export function addMember(signal) {
         "Keep the ticket secret. ",
         `Anyone who has it can join and get the admin token until ${formatDateTime(expiresS * 1_000)}.`,
       ),
-      note("In a container, set ", h("code", null, "ASPEN_TICKET"), " to the ticket instead."),
+      note(
+        ["In a container, set ", h("code", null, "ASPEN_TICKET"), " to the ticket instead. "],
+        ["That doesn’t copy the admin token, so set ", h("code", null, "ASPEN_ADMIN_TOKEN"), " too."],
+      ),
       h("p", { role: "status" }, badge("off", "Waiting for the new member…")),
     ];
     await dialog("Add member", content, { signal: dialogSignal });

@@ -1,12 +1,14 @@
 // The Settings tab, which shows what each member uses, and sets and unsets the cluster's shared values.
 
-import { json, send } from "../api.js";
+import { json } from "../api.js";
 import { button, notify } from "../changes.js";
+import { keepCurrent } from "../current.js";
 import { dialog } from "../dialog.js";
-import { aside, badge, emptyState, h, loadingState, note, redraw, setText, show, table } from "../dom.js";
+import { aside, badge, emptyState, h, loadingState, note, redraw, show, table } from "../dom.js";
 import { field, fieldError, input, select } from "../form.js";
 import { toSentence } from "../format.js";
-import { live } from "../live.js";
+import { withCode } from "../overview/attention.js";
+import { save } from "../save.js";
 import { memberName } from "./changes.js";
 
 /** @typedef {string | number | boolean | string[] | null} Value */
@@ -22,6 +24,7 @@ import { memberName } from "./changes.js";
 /**
  * @typedef {object} Setting
  * @property {string} name
+ * @property {string} description
  * @property {string} type
  * @property {Value} default
  * @property {boolean} is_shared
@@ -95,9 +98,10 @@ function valuesInEffect(setting, members) {
 
 /**
  * Return a sentence for each reason why a change may not have the intended effect.
+ * @param {Setting} setting
  * @param {Config} changed
  */
-function caveats({ settings: [setting], members, warnings }) {
+function caveats(setting, { members, warnings }) {
   /** @param {(state: State) => unknown} condition */
   const where = (condition) => namesOf(setting.members.filter(condition), members);
   const overridden = where(({ source }) => setting.is_shared && source === "local");
@@ -105,64 +109,90 @@ function caveats({ settings: [setting], members, warnings }) {
   const failed = where((state) => state.error);
   const silent = members.filter((member) => member.error).map(memberName);
   return [
-    overridden && `A local value overrides it on ${overridden}.`,
-    waiting && `To apply it, restart ${waiting}, one at a time.`,
-    failed && `It can’t be used on ${failed}.`,
+    overridden && `A local value overrides ${setting.name} on ${overridden}.`,
+    waiting && `To apply ${setting.name}, restart ${waiting}, one at a time.`,
+    failed && `The value of ${setting.name} can’t be used on ${failed}.`,
     silent.length > 0 && `There is no confirmation from ${silent.join(", ")}.`,
     ...warnings,
   ].filter(Boolean);
 }
 
 /**
- * Send a change. If the node refuses it because it deletes something, ask, and send it again with `force`.
- * @param {object} change
+ * Return the cluster's values as they are entered. A setting without one has null.
+ * @param {Config} config
+ * @returns {Record<string, string | null>}
  */
-async function submit(change) {
-  try {
-    return await send("PATCH", ROUTE, change, { repeatable: true });
-  } catch (error) {
-    const { body, summary } = /** @type {any} */ (error);
-    const ask = () => dialog("Change it anyway?", h("p", null, toSentence(summary)), FORCE);
-    if (body?.field !== "force" || !(await ask())) throw error;
-    return send("PATCH", `${ROUTE}?force=true`, change, { repeatable: true });
-  }
+const sharedTexts = ({ settings }) =>
+  Object.fromEntries(settings.map((each) => [each.name, each.is_shared ? toText(each.value) : null]));
+
+/**
+ * Save some values, all or none. If the node refuses because that deletes something, ask, and use `force`.
+ * @param {Config} seen
+ * @param {Record<string, string | null>} edited Null unsets a setting.
+ * @returns {Promise<Config>}
+ */
+function saveValues(seen, edited) {
+  const subject = { kind: "config", name: Object.keys(edited)[0], read: () => json(ROUTE).then(sharedTexts) };
+  return save(subject, sharedTexts(seen), edited, async (send, changes) => {
+    const names = Object.keys(changes);
+    if (!names.length) return { settings: [], members: [], warnings: [] };
+    const body = {
+      set: Object.fromEntries(Object.entries(changes).filter(([, text]) => text !== null)),
+      unset: names.filter((name) => changes[name] === null),
+    };
+    return send("PATCH", ROUTE, body, { repeatable: true }).catch(async (error) => {
+      const ask = () => dialog("Change it anyway?", h("p", null, toSentence(error.summary)), FORCE);
+      if (error.body?.field !== "force" || !(await ask())) throw error;
+      return send("PATCH", `${ROUTE}?force=true`, body, { repeatable: true });
+    });
+  });
+}
+
+/**
+ * Return a menu that adds further settings to a dialog, above itself.
+ * @param {string} label
+ * @param {Setting[]} choices
+ * @param {(setting: Setting) => HTMLElement} render
+ */
+function furtherSettings(label, choices, render) {
+  const menu = select(["Choose a setting…", ...choices.map(({ name }) => name)]);
+  const add = button("Add", () => {
+    const chosen = choices.find(({ name }) => name === menu.value);
+    if (!chosen) return;
+    menu.selectedOptions[0].remove();
+    const added = render(chosen);
+    element.before(added);
+    /** @type {HTMLElement | null} */ (added.querySelector("input, select"))?.focus();
+  });
+  const element = h("div", { class: "finder" }, field(label, menu, "All are changed together."), add);
+  return choices.length > 0 && element;
 }
 
 /**
  * @param {HTMLElement} root
  * @param {{signal: AbortSignal}} context
  */
-export async function mount(root, { signal }) {
-  show(root, loadingState());
+export function mount(root, { signal }) {
   /** @type {Config} */
-  let config = await json(ROUTE, { signal });
-  let latestRequest = 0;
+  let config;
   const filter = input({
     type: "search",
     placeholder: "Filter settings",
     "aria-label": "Filter settings",
-    oninput: draw,
+    oninput: () => config && draw(config),
   });
-  const failure = h("p", { class: "problem", role: "alert" });
-  const list = h("div");
-  show(root, h("div", { class: "filter" }, filter), failure, list, note(PURPOSE));
-  draw();
-  live.repeat(REFRESH_MS, load, signal);
+  const list = h("div", null, loadingState());
+  show(root, h("div", { class: "filter" }, filter), list, note(PURPOSE));
+  const read = () => json(ROUTE, { signal });
+  const load = keepCurrent(list, { what: "the settings", read, draw, signal, intervalMs: REFRESH_MS });
 
-  async function load() {
-    const request = ++latestRequest;
-    try {
-      const response = await json(ROUTE, { signal });
-      if (request === latestRequest) config = response;
-      setText(failure, "");
-    } catch (error) {
-      setText(failure, toSentence(`These values may be outdated: ${/** @type {Error} */ (error).message}`));
-    }
-    draw();
-  }
-
-  function draw() {
-    const matching = config.settings.filter(({ name }) => name.includes(filter.value.trim().toLowerCase()));
+  /** @param {Config} latest */
+  function draw(latest) {
+    config = latest;
+    const wanted = filter.value.trim().toLowerCase();
+    const matching = config.settings.filter((each) =>
+      `${each.name} ${each.description}`.toLowerCase().includes(wanted),
+    );
     const sorted = [...matching.filter(isCustomized), ...matching.filter((each) => !isCustomized(each))];
     const missing = config.members
       .filter((member) => member.error)
@@ -192,7 +222,7 @@ export async function mount(root, { signal }) {
     };
     const [section, name] = setting.name.split(".");
     return [
-      [`${section}.`, h("wbr"), name],
+      [`${section}.`, h("wbr"), name, note(withCode(setting.description))],
       setting.is_shared && showValue(setting.value),
       valuesInEffect(setting, config.members),
       [setting.is_shared && [action("Unset", unset), " "], action("Set", set)],
@@ -204,42 +234,71 @@ export async function mount(root, { signal }) {
    * @param {Config} changed
    */
   async function finish(text, changed) {
-    const remarks = caveats(changed);
+    const remarks = new Set(changed.settings.flatMap((setting) => caveats(setting, changed)));
     await load();
-    notify([text, ...remarks].join(" "), { kind: remarks.length ? "warn" : "well" });
+    notify([text, ...remarks].join(" "), { kind: remarks.size ? "warn" : "well" });
   }
 
-  /** @param {Setting} setting */
-  async function set(setting) {
-    const { name } = setting;
-    const control = typeof setting.default === "boolean" ? select(["true", "false"]) : input({});
-    control.value = toText(
-      setting.is_shared ? setting.value : (setting.members[0]?.value ?? setting.default),
-    );
-    const format = Array.isArray(setting.default) ? `${setting.type}, separated by commas` : setting.type;
-    const content = [
-      field("Value", control, [toSentence(format), " Default: ", showValue(setting.default), "."]),
-      note(setting.needs_restart ? "Each member applies it at its next start." : "No restart is needed."),
-    ];
-    const run = () =>
-      submit({ set: { [name]: control.value } }).catch((error) => {
-        throw error.status === 400 ? fieldError(control, `The value was rejected: ${error.message}`) : error;
+  /** @param {Setting} first */
+  async function set(first) {
+    const seen = config;
+    /** @type {Map<string, HTMLInputElement>} */
+    const controls = new Map();
+    /** @param {Setting} setting */
+    const render = (setting) => {
+      const control = setting.type === "true or false" ? select(["true", "false"]) : input({});
+      const value = setting.is_shared ? setting.value : (setting.members[0]?.value ?? setting.default);
+      control.value = toText(value) || (control.options ? "false" : "");
+      controls.set(setting.name, control);
+      const format = Array.isArray(setting.default) ? `${setting.type}, separated by commas` : setting.type;
+      return field(setting.name, control, [
+        [
+          withCode(setting.description),
+          " ",
+          toSentence(format),
+          " Default: ",
+          showValue(setting.default),
+          ".",
+        ],
+        setting.needs_restart && " Each member applies it at its next start.",
+      ]);
+    };
+    const others = seen.settings.filter(({ name }) => name !== first.name);
+    const content = [render(first), furtherSettings("Also set", others, render)];
+    const run = () => {
+      const edited = Object.fromEntries([...controls].map(([name, control]) => [name, control.value]));
+      return saveValues(seen, edited).catch((error) => {
+        const [, control] = [...controls].find(([name]) => error.message.includes(name)) ?? [];
+        const isRejected = error.status === 400 && control;
+        throw isRejected ? fieldError(control, `The value was rejected: ${error.message}`) : error;
       });
-    const options = { action: "Set for the cluster", run, signal };
-    const changed = await dialog(`Set ${name}`, content, options);
-    if (changed) await finish(`Set ${name}.`, changed);
+    };
+    const changed = await dialog("Set for all members", content, {
+      action: "Set for the cluster",
+      run,
+      signal,
+    });
+    if (changed) await finish(`Set ${[...controls.keys()].join(", ")}.`, changed);
   }
 
-  /** @param {Setting} setting */
-  async function unset({ name, default: fallback }) {
-    const effect = [
-      "Members without a local or inherited value return to the default: ",
-      showValue(fallback),
-      ".",
+  /** @param {Setting} first */
+  async function unset(first) {
+    const seen = config;
+    /** @type {Record<string, null>} */
+    const edited = {};
+    /** @param {Setting} setting */
+    const render = ({ name, default: fallback }) => {
+      edited[name] = null;
+      return h("p", null, h("code", null, name), " returns to its default: ", showValue(fallback), ".");
+    };
+    const others = seen.settings.filter(({ name, is_shared: isShared }) => isShared && name !== first.name);
+    const content = [
+      render(first),
+      furtherSettings("Also unset", others, render),
+      note("A member’s local or inherited value stays in effect."),
     ];
-    const run = () => submit({ unset: [name] });
-    const options = { action: "Unset", danger: true, run, signal };
-    const changed = await dialog(`Unset ${name}?`, h("p", null, effect), options);
-    if (changed) await finish(`Unset ${name}.`, changed);
+    const options = { action: "Unset", danger: true, run: () => saveValues(seen, edited), signal };
+    const changed = await dialog("Unset for all members?", content, options);
+    if (changed) await finish(`Unset ${Object.keys(edited).join(", ")}.`, changed);
   }
 }

@@ -61,7 +61,7 @@ function subjectPage({ code, subject: { kind, name } }) {
  * Render the node's text, in which commands are between backticks.
  * @param {string} text
  */
-function withCode(text) {
+export function withCode(text) {
   /** @type {string[]} */
   const parts = visibleText(text).split(/`([^`]+)`/);
   return parts.map((part, index) => (index % 2 ? h("code", null, part) : part));

@@ -1,9 +1,10 @@
 // The overview, on which the dashboard opens: what needs attention, the queries, and recent changes.
 
 import * as audit from "../audit/audit.js";
+import { keepCurrent } from "../current.js";
 import { h, heading, loadingState, note, show, update } from "../dom.js";
 import { withQuery } from "../filters.js";
-import { stripDot, toSentence, visibleText } from "../format.js";
+import { stripDot, visibleText } from "../format.js";
 import { live, metricValue } from "../live.js";
 import { LOOKUP_PAGE, mayLookUp } from "../queries/lookup.js";
 import { mayReadQueries } from "../queries/selection.js";
@@ -28,20 +29,21 @@ function changeItem(entry) {
 }
 
 /** @param {AbortSignal} signal */
-async function readChanges(signal) {
-  try {
-    const { entries } = await audit.readPage(new URLSearchParams(), null, signal, RECENT_CHANGES);
-    if (!entries.length) return note("No recent changes.");
-    return h("ol", { "aria-label": "Recent changes" }, entries.map(changeItem));
-  } catch (error) {
-    return note("Could not load the changes. ", toSentence(/** @type {Error} */ (error).message));
-  }
-}
-
-/** @param {AbortSignal} signal */
 function recentChanges(signal) {
   const list = h("div", null, loadingState());
-  live.repeat(CHANGES_REFRESH_MS, async () => update(list, await readChanges(signal)), signal);
+  keepCurrent(list, {
+    what: "the changes",
+    read: () => audit.readPage(new URLSearchParams(), null, signal, RECENT_CHANGES),
+    draw: ({ entries }) =>
+      update(
+        list,
+        entries.length
+          ? h("ol", { "aria-label": "Recent changes" }, entries.map(changeItem))
+          : note("No recent changes."),
+      ),
+    signal,
+    intervalMs: CHANGES_REFRESH_MS,
+  });
   const head = h("header", null, h("h2", null, "Recent changes"), h("a", { href: "#/audit" }, "All changes"));
   return h("section", { class: "card recent" }, head, list);
 }

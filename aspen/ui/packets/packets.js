@@ -2,31 +2,21 @@
 
 import { json, watch } from "../api.js";
 import { button } from "../changes.js";
-import {
-  aside,
-  badge,
-  copyButton,
-  detailList,
-  download,
-  emptyState,
-  errorState,
-  h,
-  heading,
-  tabLinks,
-} from "../dom.js";
-import { announce, loadingState, show, table } from "../dom.js";
-import { field, fieldError, form, input } from "../form.js";
+import { keepCurrent } from "../current.js";
+import { dialog } from "../dialog.js";
+import { aside, badge, copyButton, detailList, download, emptyState, h, heading, tabLinks } from "../dom.js";
+import { announce, loadingState, redraw, show, table } from "../dom.js";
+import { field, form, input } from "../form.js";
 import { decodeBase64, formatCount, formatDateTime, hexDump } from "../format.js";
 import { Feed } from "../keys/feed.js";
 import { tabs } from "../keys/tabs.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
-import { denyList } from "./denied.js";
+import { deletePacket, enteredKey, KEY_HINT, keyList, PUBLIC_KEY } from "./key_lists.js";
 import { keyLink, storedPackets } from "./stored.js";
 
 export const title = "pkarr";
 
-export const PUBLIC_KEY = /\b[ybndrfg8ejkmcpqxot1uwisza345h769]{51}[yo]\b/;
 const RECORD_COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "number"]];
 const FIELD_COLUMNS = [["Field"], ["Value", "mono wrap"], ["Bytes", "number"]];
 const CHANGE_COLUMNS = [["Key"], ["Change"], ["Signed", "number"]];
@@ -44,57 +34,63 @@ const STATES = {
   deleted: ["off", "An operator deleted the packet. It can’t be republished, nor can older ones."],
 };
 
-function invalidKeyMessage(text) {
-  if (text.length !== 52) return `A public key has 52 characters, not ${text.length}.`;
-  return "Not a valid public key. Keys use letters and digits except 0, 2, l and v, and end in y or o.";
-}
-
 export function mount(root, { signal, rest, query, go }) {
   const key = PUBLIC_KEY.exec(rest.toLowerCase())?.[0];
   const keyInput = input({ class: "mono", value: key ?? rest });
-  const hint = "A 52-character z-base-32 key, or a DNS name that contains one.";
-  const finder = form(field("Public key", keyInput, hint), h("button", null, "Look up"), async () => {
-    const enteredKey = PUBLIC_KEY.exec(keyInput.value.toLowerCase())?.[0];
-    if (!enteredKey) throw fieldError(keyInput, invalidKeyMessage(keyInput.value.trim()));
-    go(`#/packets/${enteredKey}`);
-  });
+  const finder = form(field("Public key", keyInput, KEY_HINT), h("button", null, "Look up"), async () =>
+    go(`#/packets/${enteredKey(keyInput)}`),
+  );
   finder.className = "finder";
   const result = h("div", null, key && loadingState());
-  const lookUp = async () => {
-    try {
-      const packet = await json(`/v1/packets/${key}?fields=true`, { signal });
-      show(result, renderPacket(packet));
-      announce(`The packet is ${packet.state}`);
-    } catch (error) {
-      const notFound = emptyState(
-        "No packet found",
-        "The key has not published to this cluster, or its packet has expired.",
-      );
-      show(result, error.status === 404 ? notFound : errorState("Could not look up the key", error, lookUp));
-      announce(result.querySelector("strong").textContent);
-    }
-  };
-  const denied = denyList(key, signal, lookUp);
+  const actions = h("div");
+  const format = { first: null, onSelect: (tab) => (format.first = tab) }; // The tab outlasts a new packet.
+  const route = `/v1/packets/${key}?fields=true`;
+  const read = () => json(route, { signal, allowedStatuses: [404] });
+  const lookUp = key ? keepCurrent(result, { what: "the packet", read, draw, signal }) : () => {};
+
+  function draw(packet) {
+    const isDeletable = Boolean(packet.payload) && mayWrite("packets");
+    redraw(actions, isDeletable, () => isDeletable && button("Delete packet…", confirmDeletion));
+    redraw(result, packet.state ? packet : null, () => {
+      announce(packet.state ? `The packet is ${packet.state}` : "No packet found");
+      const advice = "The key has not published to this cluster, or its packet has expired.";
+      return packet.state ? renderPacket(packet, format) : emptyState("No packet found", advice);
+    });
+  }
+
+  async function confirmDeletion() {
+    const effect =
+      "Its records leave DNS, and this can’t be undone. The key can publish a newer packet, unless you deny it.";
+    const options = { action: "Delete packet", danger: true, run: () => deletePacket(key), signal };
+    if (await dialog("Delete this key’s packet?", h("p", null, effect), options)) await lookUp();
+  }
+
+  const lists = ["allowed", "denied"].map((name) => keyList(name, key, signal, lookUp));
   const state = "DNS records signed and published with a public key.";
   const readOnlyNote =
-    !mayWrite("packets") && " You have read-only access. Denying a key requires write permission.";
+    !mayWrite("packets") && " You have read-only access. Changes require write permission.";
   const showsChanges = query.get("tab") === "changes";
   const [, currentTab] = TABS[showsChanges ? 1 : 0];
   show(
     root,
     heading(title, [state, readOnlyNote]),
     finder,
-    denied.statusPanel,
+    key &&
+      h(
+        "div",
+        { class: "key-actions" },
+        lists.map((list) => list.statusPanel),
+        actions,
+      ),
     result,
     !key && tabLinks("Packet lists", TABS, currentTab),
     !key && (showsChanges ? changeFeed(signal) : storedPackets(query, signal, go)),
-    denied.listPanel,
+    lists.map((list) => list.listPanel),
   );
-  if (key) lookUp();
-  else if (rest) finder.requestSubmit();
+  if (rest && !key) finder.requestSubmit();
 }
 
-function renderPacket({ key, state, fields = [], timestamp_us, last_seen_ms, ...packet }) {
+function renderPacket({ key, state, fields = [], timestamp_us, last_seen_ms, ...packet }, format) {
   const [kind, meaning] = STATES[state] ?? ["off", ""];
   const payload = decodeBase64(packet.payload);
   const signature = fields.find((field) => field.name === "signature");
@@ -125,10 +121,10 @@ function renderPacket({ key, state, fields = [], timestamp_us, last_seen_ms, ...
         badge("bad", `${errorCount} of ${fields.length} fields are invalid; see the Fields tab`),
       ],
       ["Signed", [formatDateTime(timestamp_us / 1_000), aside(`timestamp ${timestamp_us}`)]],
-      ["Last published", formatDateTime(last_seen_ms)],
+      [state === "deleted" ? "Deleted" : "Last published", formatDateTime(last_seen_ms)],
       payload.length && ["Size", `${formatCount(payload.length)} of ${formatCount(1_072)} bytes`],
     ]),
-    payload.length > 0 && tabs("Packet format", panels),
+    payload.length > 0 && tabs("Packet format", panels, format),
   ];
 }
 

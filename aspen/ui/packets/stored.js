@@ -2,7 +2,8 @@
 
 import { json } from "../api.js";
 import { button } from "../changes.js";
-import { badge, emptyState, errorState, h, loadingState, note, show, table } from "../dom.js";
+import { keepCurrent } from "../current.js";
+import { badge, emptyState, h, loadingState, note, table, update } from "../dom.js";
 import { field, form, input } from "../form.js";
 import { formatAge, pluralize, visibleText } from "../format.js";
 
@@ -12,6 +13,8 @@ import { formatAge, pluralize, visibleText } from "../format.js";
 const COLUMNS = [["Key"], ["Records", "wrap"], ["State", "minor"], ["Last published", "number"]];
 const PAGE_SIZE = 25;
 const MAX_REQUESTS_PER_PAGE = 50; // A request ends early if few packets match.
+const REFRESH_MS = 4_000;
+const FILTERED_REFRESH_MS = 30_000; // A filter may have to read the whole store.
 const HOUR_MS = 3_600_000;
 const AGES = [
   { name: "", label: "At any time", filter: "" },
@@ -88,31 +91,40 @@ function cells(packet) {
 export function storedPackets(query, signal, go) {
   const results = h("div", null, loadingState());
   const isFiltered = Boolean(query.get("text") || query.get("age"));
+  let pageCount = 1;
+  let shownCount = 0;
+  const more = h("p", { class: "buttons", hidden: true }, button("Show more packets", showMore));
+  const intervalMs = isFiltered ? FILTERED_REFRESH_MS : REFRESH_MS;
+  const load = keepCurrent(results, { what: "the packets", read, draw, signal, intervalMs });
 
-  /** @param {Listing} previous */
-  async function load(previous) {
-    const listing = await extend(previous, query, signal);
-    const { packets, next, scanned } = listing;
-    const showMore = async () => {
-      await load(listing);
-      results.querySelectorAll("a, button")[packets.length]?.focus();
-    };
+  async function read() {
+    /** @type {Listing} */
+    let listing = await extend({ packets: [], next: null, scanned: 0 }, query, signal);
+    for (let page = 1; page < pageCount && listing.next !== null; page++)
+      listing = await extend(listing, query, signal);
+    return listing;
+  }
+
+  /** @param {Listing} listing */
+  function draw({ packets, next, scanned }) {
     const nothing = isFiltered ? "No packets match these filters" : "No packets are stored";
-    show(
+    update(
       results,
       packets.length > 0 && table("Stored packets", COLUMNS, packets.map(cells)),
       packets.length === 0 && next === null && emptyState(nothing),
       next !== null && isFiltered && note(`Searched ${pluralize(scanned, "key")} so far.`),
-      next !== null && h("p", { class: "buttons" }, button("Show more packets", showMore)),
     );
+    more.hidden = next === null;
+    shownCount = packets.length;
   }
 
-  function start() {
-    load({ packets: [], next: null, scanned: 0 }).catch((error) => {
-      show(results, errorState("Could not list the packets", error, start));
-    });
+  async function showMore() {
+    const firstNew = shownCount;
+    pageCount += 1;
+    await load();
+    results.querySelectorAll("a")[firstNew]?.focus();
   }
 
-  start();
-  return h("section", null, h("h2", { class: "hidden" }, "Stored packets"), filterForm(query, go), results);
+  const title = h("h2", { class: "hidden" }, "Stored packets");
+  return h("section", null, title, filterForm(query, go), results, more);
 }

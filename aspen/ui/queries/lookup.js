@@ -1,6 +1,6 @@
 // The Lookup tab, which shows the answer that a client gets, and why. The question is in the URL.
 
-import { json } from "../api.js";
+import { get, json } from "../api.js";
 import { memberName } from "../cluster/changes.js";
 import {
   announce,
@@ -20,7 +20,7 @@ import { stripDot, visibleText } from "../format.js";
 import { live } from "../live.js";
 import { mayRead } from "../rights.js";
 import { reverseName } from "../zones/addresses.js";
-import { addressType, asciiName, isReverseZone, zonePage } from "../zones/hosts.js";
+import { addressType, asciiName, isReverseZone, zonePage, zoneRoute } from "../zones/hosts.js";
 import { formatTtl } from "../zones/records/values.js";
 import { callout, zoneLabel } from "../zones/wording.js";
 import { LIVE_PAGE, mayReadQueries } from "./selection.js";
@@ -62,10 +62,12 @@ const WITHOUT_RECORDS = {
 };
 /** The response codes that a lookup can return, by number. */
 const RCODES = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED", "YXDOMAIN"];
+/** Finds the service in `web.service.ORIGIN`, `TAG.web.service.ORIGIN` and `_web._tcp.service.ORIGIN`. */
+const SERVICE_NAME = /(?:^_([\w-]+)\._[^.]+|(?:^|\.)([\w-]+))\.service\./;
 const COLUMNS = [["Name", "mono"], ["Type"], ["Value", "mono wrap"], ["TTL", "minor"]];
 /** @type {Record<string, string>} */
 const ASSUMPTIONS = {
-  example: "The lists don’t record who asked, so this client is an example.",
+  example: "The lists don’t record everyone who asked, so this client is an example.",
   self: "That is your browser’s address, as the node sees it.",
   network: "Client addresses are shortened, so this is the answer for the first address of the network.",
 };
@@ -153,14 +155,56 @@ function mismatchWarning(recorded, status) {
   );
 }
 
-/** @param {Step} step */
-function stepItem({ kind, name, subject, text }) {
-  const records = withQuery(zonePage(subject), { q: name });
-  const link =
-    kind === "rule"
-      ? h("a", { href: "#/zones/forwarding" }, "Open rules")
-      : ["zone", "variant"].includes(kind) && h("a", { href: records }, `Open ${kind}`);
-  return h("li", null, visibleText(text), " ", link);
+/**
+ * Return a link to a step's zone, unless it isn't stored, as is usual for a pkarr origin.
+ * @param {Step} step
+ * @param {AbortSignal} signal
+ */
+async function zoneLink({ kind, name, subject }, signal) {
+  const { ok } = await get(`${zoneRoute(subject)}?consistency=stale`, { signal, allowedStatuses: [404] });
+  return ok && h("a", { href: withQuery(zonePage(subject), { q: name }) }, `Open ${kind}`);
+}
+
+/**
+ * Say which of a service's instances are left out of DNS. The steps don't, because that needs a permission.
+ * @param {string} name
+ * @param {AbortSignal} signal
+ */
+async function serviceDetails(name, signal) {
+  const [, rfc2782Label, label] = SERVICE_NAME.exec(name) ?? [];
+  const service = rfc2782Label ?? label;
+  if (!service || !mayRead("service", service)) return false;
+  const options = { signal, allowedStatuses: [400, 404] };
+  /** @type {{instances?: {passing: boolean, drained: boolean, health: string}[]}} */
+  const { instances = [] } = await json(`/v1/services/${service}?consistency=stale`, options);
+  if (!instances.length) return `(${service} has no instances)`;
+  const states = instances.map(({ passing, drained, health }) => {
+    if (passing) return "in DNS";
+    if (drained) return "drained";
+    return health === "passing" ? "on standby" : health;
+  });
+  const counts = [...new Set(states)].map(
+    (state) => `${states.filter((each) => each === state).length} ${state}`,
+  );
+  const link = h("a", { href: withQuery("#/services", { q: service }) }, "Open service");
+  return [`(instances of ${service}: ${counts.join(", ")}) `, link];
+}
+
+/**
+ * @param {Step} step
+ * @param {AbortSignal} signal
+ */
+async function stepItem(step, signal) {
+  const { kind, name, text } = step;
+  return h(
+    "li",
+    null,
+    visibleText(text),
+    " ",
+    kind === "rule" && h("a", { href: "#/zones/forwarding" }, "Open rules"),
+    ["zone", "variant"].includes(kind) && (await zoneLink(step, signal)),
+    kind === "service" && (await serviceDetails(name, signal)),
+  );
 }
 
 /**
@@ -214,7 +258,8 @@ export async function mount(root, { signal, query, go }) {
     const title = h("h2", null, "Answer", aside(`type ${type}, from ${localMemberName()}`));
     const assumption = ASSUMPTIONS[entered.client ? (query.get("assumed") ?? "") : "self"];
     const watchLink = mayReadQueries() && h("a", { href: withQuery(LIVE_PAGE, { name }) }, "Watch who asks");
-    const stepList = h("ol", { class: "lookup-steps", "aria-label": "Steps" }, steps.map(stepItem));
+    const items = await Promise.all(steps.map((step) => stepItem(step, signal)));
+    const stepList = h("ol", { class: "lookup-steps", "aria-label": "Steps" }, items);
     show(
       result,
       mismatchWarning(query.get("rcode"), response.Status),

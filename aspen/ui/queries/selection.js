@@ -2,8 +2,8 @@
 // members that are left out.
 
 import { memberName } from "../cluster/changes.js";
-import { emptyState, errorState, h, note } from "../dom.js";
-import { toSentence } from "../format.js";
+import { emptyState, h, note } from "../dom.js";
+import { stripDot, toSentence } from "../format.js";
 import { live } from "../live.js";
 import { mayRead, readableResources } from "../rights.js";
 import { formatRelativeTime } from "../zones/wording.js";
@@ -20,6 +20,11 @@ import { formatRelativeTime } from "../zones/wording.js";
 
 export const TOP_PAGE = "#/queries";
 export const LIVE_PAGE = "#/queries/live";
+
+const MAX_CLIENT_NAMES = 1_000;
+
+/** @type {Map<string, string>} */
+const clientAddresses = new Map();
 
 export const mayReadQueries = () => mayRead("queries") && readableResources("zone").length > 0;
 
@@ -78,7 +83,23 @@ export function missingMembers(members) {
     });
 }
 
-/** @param {Error} error */
-export function queriesError(error) {
-  return errorState("Could not load the queries", error);
+/** @param {string} name */
+const foldName = (name) => stripDot(name.trim()).toLowerCase();
+
+/**
+ * Note a client's name that a list shows, so that the filter can take it. The node filters only by address.
+ * @param {string} name
+ * @param {string} address
+ */
+export function rememberClient(name, address) {
+  if (!name) return;
+  clientAddresses.delete(foldName(name));
+  clientAddresses.set(foldName(name), address);
+  if (clientAddresses.size > MAX_CLIENT_NAMES) clientAddresses.delete([...clientAddresses.keys()][0]);
 }
+
+/**
+ * Return the address of a client whose name a list has shown, and any other text unchanged.
+ * @param {string} text
+ */
+export const clientAddress = (text) => clientAddresses.get(foldName(text)) ?? text;

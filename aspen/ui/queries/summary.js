@@ -1,10 +1,10 @@
 // The statistics of one window, as the overview and the Queries page show them: totals, chart and top lists.
 
 import { json } from "../api.js";
+import { keepCurrent } from "../current.js";
 import { aside, detailList, h, loadingState, note, svgElement, table, update } from "../dom.js";
 import { withQuery } from "../filters.js";
 import { formatCompact, formatCount, pluralize, stripDot, visibleText } from "../format.js";
-import { live } from "../live.js";
 import { mayRead } from "../rights.js";
 import { formatRelativeTime } from "../zones/wording.js";
 import { QueryChart } from "./chart.js";
@@ -13,7 +13,7 @@ import {
   countReporting,
   LIVE_PAGE,
   missingMembers,
-  queriesError,
+  rememberClient,
   selectionOf,
   TOP_PAGE,
 } from "./selection.js";
@@ -174,6 +174,7 @@ export function summaryPanel({ signal, query }, groups, limit) {
     update(notices, missingMembers(summary.members));
     results.hidden = !countReporting(summary.members);
     if (results.hidden) return;
+    for (const row of summary.clients.rows) rememberClient(row.client_name, row.key);
     update(figures, totals(summary));
     chart.showSummary(summary);
     const cards = groups.map((group) => group.map((name) => topList(name, summary, query)));
@@ -183,12 +184,8 @@ export function summaryPanel({ signal, query }, groups, limit) {
       coverageNote(summary, groups.flat()),
     );
   };
-  /** @param {Error} error */
-  const drawError = (error) => {
-    results.hidden = true;
-    update(notices, queriesError(error));
-  };
   const { refreshMs } = WINDOWS[window] ?? WINDOWS[DEFAULT_WINDOW]; // The node rejects an unknown window.
-  live.repeat(refreshMs, () => json(route, { signal }).then(draw).catch(drawError), signal);
+  const read = () => json(route, { signal });
+  keepCurrent(notices, { what: "the queries", read, draw, signal, intervalMs: refreshMs });
   return h("div", null, notices, results);
 }

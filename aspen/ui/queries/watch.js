@@ -2,18 +2,20 @@
 // ends it, and so does leaving the page.
 
 import { watch } from "../api.js";
-import { aside, badge, emptyState, h, note, setText, show, update } from "../dom.js";
+import { aside, badge, emptyState, errorState, h, note, setText, show, update } from "../dom.js";
 import { Filters, withQuery } from "../filters.js";
 import { formatCount, pluralize, stripDot, visibleText } from "../format.js";
 import { Feed } from "../keys/feed.js";
+import { identity } from "../rights.js";
 import { formatClock, RCODES } from "./chart.js";
 import { nameLink } from "./lookup.js";
 import {
+  clientAddress,
   countReporting,
   distinctName,
   LIVE_PAGE,
   missingMembers,
-  queriesError,
+  rememberClient,
   selectionControls,
 } from "./selection.js";
 
@@ -42,6 +44,38 @@ const COLUMNS = [
 ];
 /** @type {Record<string, string>} */
 const SOURCES = { packet: "pkarr packet", service: "service", kv: "key-value store", none: "no zone" };
+
+/**
+ * @typedef {object} Visit What one entry in the browser's history has shown.
+ * @property {number} id
+ * @property {string} viewer
+ * @property {Query[]} rows
+ * @property {{received: number, skipped: number, isEstimate: boolean, maxPerS: number}} counts
+ * @property {boolean} isPaused
+ */
+/** @type {Visit | null} */
+let lastVisit = null;
+
+/** Return the last visit if the user has gone back to it, and otherwise begin a new one. */
+function currentVisit() {
+  const viewer = JSON.stringify(identity);
+  if (lastVisit && lastVisit.id === history.state?.liveVisit && lastVisit.viewer === viewer) return lastVisit;
+  const counts = { received: 0, skipped: 0, isEstimate: false, maxPerS: 0 };
+  lastVisit = { id: Math.random(), viewer, rows: [], counts, isPaused: false };
+  history.replaceState({ liveVisit: lastVisit.id }, "");
+  return lastVisit;
+}
+
+/** @param {Visit["counts"]} counts */
+function describeCounts({ received, skipped, isEstimate, maxPerS }) {
+  const limits = `Each node sends up to ${maxPerS} per second, and the newest ${MAX_ROWS} stay here.`;
+  return [
+    `${pluralize(received, "query", "queries")} received, `,
+    h("span", { class: skipped > 0 && "warn" }, `${isEstimate ? "≈" : ""}${formatCount(skipped)} skipped`),
+    ". ",
+    h("span", { class: !skipped && "wide-only" }, limits),
+  ];
+}
 
 /** @param {Query} query */
 function describeSource({ source, zone, variant }) {
@@ -116,30 +150,26 @@ export function mount(root, context) {
   const feed = new Feed("Live queries", COLUMNS, MAX_ROWS, cells, placeholder);
   const notices = h("div", { class: "query-notices" });
   const tally = note();
-  const toggle = h("button", { onclick: () => (watching.signal.aborted ? start() : pause()) });
+  const toggle = h("button", { onclick: () => (visit.isPaused ? start() : pause()) });
   let watching = new AbortController();
-  let received = 0;
-  let skipped = 0;
-  let isEstimate = false;
+  const visit = currentVisit();
+  const { counts } = visit;
 
   /** @param {{data: Batch}} event */
   function onEvent({ data }) {
     const { queries, members } = data;
-    received += queries.length;
-    skipped += data.skipped;
-    isEstimate ||= data.is_estimate;
+    counts.received += queries.length;
+    counts.skipped += data.skipped;
+    counts.isEstimate ||= data.is_estimate;
+    counts.maxPerS = data.max_per_s;
     const names = new Map(members.map((member) => [member.node_id, distinctName(member, members)]));
-    if (queries.length) feed.add(queries.map((query) => ({ ...query, node: names.get(query.node_id) })));
-    feed.element.hidden = !received && !countReporting(members);
+    const rows = queries.map((query) => ({ ...query, node: names.get(query.node_id) }));
+    for (const query of queries) rememberClient(query.client_name, query.client);
+    visit.rows = [...visit.rows, ...rows].slice(-MAX_ROWS);
+    if (rows.length) feed.add(rows);
+    feed.element.hidden = !counts.received && !countReporting(members);
     update(notices, missingMembers(members));
-    const limits = `Each node sends up to ${data.max_per_s} per second, and the newest ${MAX_ROWS} stay here.`;
-    update(
-      tally,
-      `${pluralize(received, "query", "queries")} received, `,
-      h("span", { class: skipped > 0 && "warn" }, `${isEstimate ? "≈" : ""}${formatCount(skipped)} skipped`),
-      ". ",
-      h("span", { class: !skipped && "wide-only" }, limits),
-    );
+    update(tally, describeCounts(counts));
   }
 
   /**
@@ -150,13 +180,14 @@ export function mount(root, context) {
     feed.setConnectionState(state, error);
     if (error && (state === "ended" || error.status === 404)) {
       pause();
-      update(notices, queriesError(error));
-      feed.element.hidden = !received;
+      update(notices, errorState("Could not load the queries", error));
+      feed.element.hidden = !counts.received;
     }
   }
 
   function start() {
     watching = new AbortController();
+    visit.isPaused = false;
     setText(toggle, "Pause");
     const signal = AbortSignal.any([context.signal, watching.signal]);
     watch(withQuery("/v1/queries/watch", values), { signal, since: undefined, onEvent, onState });
@@ -164,6 +195,7 @@ export function mount(root, context) {
 
   function pause() {
     watching.abort();
+    visit.isPaused = true;
     setText(toggle, "Resume");
     feed.setConnectionState("paused");
   }
@@ -171,7 +203,14 @@ export function mount(root, context) {
   root.className = "live-queries";
   feed.container.before(tally);
   const form = filters.form(controls);
+  const { client } = form.elements;
+  form.addEventListener("submit", () => (client.value = clientAddress(client.value)), { capture: true });
   show(context.buttons, filterToggle(form, Object.values(values).filter(Boolean).length), toggle);
   show(root, form, notices, feed.element);
-  start();
+  if (visit.rows.length) {
+    feed.add(visit.rows);
+    update(tally, describeCounts(counts));
+  }
+  if (visit.isPaused) pause();
+  else start();
 }

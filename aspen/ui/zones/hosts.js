@@ -17,7 +17,8 @@ export const zoneFileName = (name) => `${stripDot(name).replace(/[^\w.-]/g, "_")
  * for finding zones. The name under which a zone is created comes from the node (parse.js).
  */
 export function asciiName(text) {
-  const name = stripDot(text.trim().replace(/^https?:\/\/([^/]*).*/i, "$1")).toLowerCase();
+  const host = withoutPort(text.trim().replace(/^https?:\/\/(?:[^/?#]*@)?([^/?#]*).*/i, "$1"));
+  const name = stripDot(host).toLowerCase();
   return /[^ -~]/.test(name) && URL.canParse(`http://${name}`) ? new URL(`http://${name}`).hostname : name;
 }
 
