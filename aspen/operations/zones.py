@@ -291,6 +291,7 @@ CONFIRM_REMOVALS: Final = _cluster_wide_zone(
     "The catalog zone. The held zones are deleted in the background.",
     answer=_TYPES + "ZoneDetails",
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog, or no removals are held."},
+    parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
 CATALOG: Final = _cluster_wide_zone(

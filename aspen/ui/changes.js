@@ -1,7 +1,6 @@
 // Components for making changes: action buttons, diffs, the save bar, and the toast that reports the result.
 
 import { announce, badge, h, refocus, setText, show } from "./dom.js";
-import { runBusy } from "./form.js";
 import { pluralize, toSentence } from "./format.js";
 
 const MAX_DIFF_LINES = 500;
@@ -54,12 +53,28 @@ window.addEventListener(
   { capture: true },
 );
 
+/** Run `work` unless the button is still busy. Disabling the button instead would make it lose the focus. */
+export async function runBusy(button, work) {
+  if (button.hasAttribute("aria-busy")) return;
+  button.setAttribute("aria-busy", "true");
+  try {
+    await work();
+  } finally {
+    button.removeAttribute("aria-busy");
+  }
+}
+
+/** Show an error in a toast, unless it only says that a request was cancelled. */
+export function reportFailure(error) {
+  if (error.name !== "AbortError") notify(toSentence(error.message), { kind: "bad" });
+}
+
 /** Run `work`, and show a toast if it fails. */
 export async function attempt(work) {
   try {
     await work();
   } catch (error) {
-    if (error.name !== "AbortError") notify(toSentence(error.message), { kind: "bad" });
+    reportFailure(error);
   }
 }
 

@@ -1,5 +1,6 @@
 // Form fields with labels, hints and validation errors.
 
+import { reportFailure, runBusy } from "./changes.js";
 import { h, setText } from "./dom.js";
 import { toSentence } from "./format.js";
 
@@ -42,26 +43,18 @@ export function labelledCheck(label, control) {
   return h("label", { class: "check" }, control, h("span", null, label));
 }
 
-/** Run `work` unless the button is still busy. Disabling the button instead would make it lose the focus. */
-export async function runBusy(button, work) {
-  if (button.hasAttribute("aria-busy")) return;
-  button.setAttribute("aria-busy", "true");
-  try {
-    await work();
-  } finally {
-    button.removeAttribute("aria-busy");
-  }
-}
-
 /**
- * Create a form that calls `run` on submit. If `run` throws, the form shows the error and keeps its input.
+ * Create a form that calls `run` on submit. If `run` throws, the form shows the error and keeps its input. If
+ * the user has left the page by then, a toast shows it.
  */
 export function form(content, buttons, run) {
   const problem = h("p", { class: "problem", role: "alert" });
   const onsubmit = (event) => {
     event.preventDefault();
     setText(problem, "");
-    runBusy(event.submitter ?? event.target, run).catch(({ control, message }) => {
+    runBusy(event.submitter ?? event.target, run).catch((error) => {
+      if (!problem.isConnected) return reportFailure(error);
+      const { control, message } = error;
       if (!control) {
         setText(problem, toSentence(message));
         return problem.scrollIntoView({ block: "nearest" });

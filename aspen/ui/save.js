@@ -11,8 +11,13 @@ import { json, send } from "./api.js";
 import { diffList } from "./changes.js";
 import { dialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { warnBeforeUnload } from "./session.js";
 
 const MAX_ATTEMPTS = 3;
+
+// Closing or reloading the tab would end a save between its requests.
+let runningSaves = 0;
+warnBeforeUnload(() => runningSaves > 0);
 
 /** @typedef {Record<string, any>} Fields */
 /**
@@ -78,6 +83,16 @@ export function sendIf(fingerprint) {
  * @returns {Promise<Result>}
  */
 export async function save(subject, seen, edited, write) {
+  runningSaves += 1;
+  try {
+    return await compareAndWrite(subject, seen, edited, write);
+  } finally {
+    runningSaves -= 1;
+  }
+}
+
+/** @type {typeof save} */
+async function compareAndWrite(subject, seen, edited, write) {
   const changes = edited ? changedFields(seen, edited) : {};
   let accepted = seen;
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {

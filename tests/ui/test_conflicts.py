@@ -5,10 +5,13 @@ around it. Each one needs a case here, or an entry in `EDITS_NOTHING`.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
@@ -16,6 +19,7 @@ from playwright.sync_api import Locator, Page, expect
 from tests.support import REPOSITORY
 from tests.support.e2e.browser import WIDE, api, button, choose, look, opened, shows, token, ui, visit, zone
 from tests.support.e2e.cluster import HOST, NodeProcess, running
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -279,6 +283,77 @@ def delete_variant(page, node):
     in_dialog(page, "Delete variant").wait_for()
     return Race(
         in_dialog(page, "Delete variant"), set_www(node, "variant.example..office", data=["10.0.0.2"])
+    )
+
+
+@contextmanager
+def other_server() -> Iterator[NodeProcess]:
+    with TemporaryDirectory() as folder, running(Path(folder), 1) as cluster:
+        yield cluster.nodes[0]
+
+
+def offer_zone(server: NodeProcess, name: str, *records: tuple[str, str, str]) -> str:
+    """Create a zone that may be transferred, and return the address to transfer it from."""
+    zone(server, name, *records)
+    api(server, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_acl": [HOST]}})
+    return f"{HOST}:{server.dns_port}"
+
+
+@case("zones/new.js:importForm")
+def create_secondary_zone(page, node):
+    route = "/v1/zones/copied.example"
+    with other_server() as primary:
+        address = offer_zone(primary, "copied.example")
+        visit(page, "zones/new/server")
+        page.get_by_label("Domain name").fill("copied.example")
+        page.get_by_label("Server address").fill(address)
+        page.get_by_label("Secondary zone").check()
+        button(page, "Preview records").click()
+        button(page, "Create copied.example").wait_for()
+        api(node, "POST", f"{route}/primaries", {"primaries": [address, f"{HOST}:{node.dns_port}"]})
+    return Race(
+        button(page, "Create copied.example"), lambda: api(node, "GET", route)["secondary"]["primaries"]
+    )
+
+
+@case("zones/catalog.js:fromCatalog")
+def consume_catalog(page, node):
+    route = "/v1/zones/consumed.example"
+    visit(page, "zones/new/catalog")
+    page.get_by_label("Catalog zone name").fill("consumed.example")
+    page.get_by_label("Server addresses").fill(f"{HOST}:{node.dns_port}")
+    with other_server() as primary:
+        address = offer_zone(primary, "consumed.example", ("version", "TXT", "2"))
+        api(node, "POST", f"{route}/consumer", {"primaries": [address]})
+    return Race(button(page, "Consume catalog"), lambda: api(node, "GET", route)["secondary"]["primaries"])
+
+
+@case("zones/catalog.js:confirmRemovals")
+def confirm_removals_of_a_catalog(page, node):
+    route = "/v1/zones/catalog.example"
+    members = [(f"{label}.zones", "PTR", f"{label}.member.example.") for label in "ab"]
+
+    def wait_for(**counts: int) -> None:
+        wait_until(lambda: counts.items() <= api(node, "GET", route)["consumer"].items(), f"{counts}")
+
+    with other_server() as primary:
+        address = offer_zone(primary, "catalog.example", ("version", "TXT", "2"), *members)
+        for _, _, name in members:
+            offer_zone(primary, name)
+        api(node, "POST", f"{route}/consumer", {"primaries": [address]})
+        wait_for(members=2, pending=0)
+        deletions = [{"op": "delete", "name": owner} for owner, _, _ in members]
+        api(primary, "POST", f"{route}/records", {"changes": deletions})
+        api(node, "POST", f"{route}/retransfer")
+        wait_for(held=2)
+        visit(page, "zones/catalog.example/settings")
+        button(page, "Confirm removals").click()
+        change = {"op": "add", "name": "a.zones", "type": "PTR", "data": ["a.member.example."]}
+        api(primary, "POST", f"{route}/records", {"changes": [change]})
+        api(node, "POST", f"{route}/retransfer")
+        wait_for(members=1)
+    return Race(
+        in_dialog(page, "Delete 2 zones"), lambda: api(node, "GET", "/v1/zones/a.member.example")["serial"]
     )
 
 

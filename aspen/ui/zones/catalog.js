@@ -1,12 +1,13 @@
 // Consuming another server's catalog zone: the form that starts it, and its status on the Settings tab.
 
-import { send } from "../api.js";
+import { json, send } from "../api.js";
 import { button, notify } from "../changes.js";
 import { dialog } from "../dialog.js";
 import { h, note, table } from "../dom.js";
 import { field, fieldError, form, input } from "../form.js";
 import { formatCount, pluralize, stripDot } from "../format.js";
 import { mayWrite } from "../rights.js";
+import { save } from "../save.js";
 import { addressType, splitList, withoutPort, zonePage, zoneRoute } from "./hosts.js";
 import { parseZone } from "./parse.js";
 import { transferKey } from "./tsig.js";
@@ -30,8 +31,11 @@ export function fromCatalog({ go }) {
     if (!addresses.every((address) => addressType(withoutPort(address))))
       throw fieldError(servers, "Enter IP addresses, not host names.");
     const primaries = await key.primaries(addresses);
-    const route = zoneRoute(await parseZone(domain.value, domain), "/consumer");
-    const { name } = await send("POST", route, { primaries }, { timeoutMs: 0 });
+    const name = await parseZone(domain.value, domain);
+    const read = async () => (await json(zoneRoute(name), { allowedStatuses: [404] })).consumer;
+    await save({ kind: "zone", name, read }, null, { primaries }, (sendIfUnchanged, body) =>
+      sendIfUnchanged("POST", zoneRoute(name, "/consumer"), body, { timeoutMs: 0 }),
+    );
     notify(`Consuming ${stripDot(name)}.`);
     return go(zonePage(name, "/settings"));
   };
@@ -46,7 +50,12 @@ export function fromCatalog({ go }) {
 async function confirmRemovals({ name, consumer }) {
   const zones = pluralize(consumer.held, "zone");
   const content = h("p", null, "Zones that have left the catalog stop being served immediately.");
-  const run = () => send("POST", zoneRoute(name, "/consumer/removals"));
+  const read = async () => (await json(zoneRoute(name))).consumer;
+  const subject = { kind: "records", name, read, labels: { held: "Zones to delete" } };
+  const run = () =>
+    save(subject, { held: consumer.held }, null, (sendIfUnchanged) =>
+      sendIfUnchanged("POST", zoneRoute(name, "/consumer/removals")),
+    );
   if (await dialog(`Delete ${zones}?`, content, { action: `Delete ${zones}`, run, danger: true }))
     notify(`Deleting ${zones}.`);
 }

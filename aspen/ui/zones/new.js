@@ -129,7 +129,7 @@ async function fromServer({ go, signal }) {
     if (!asSecondary.checked) return { zone, part: "/import", query: { ...importQuery(views), from } };
     // The zone may be a secondary zone already, and an empty list would then make it public.
     const settings = splitList(views.value).length ? { views: splitList(views.value) } : {};
-    return { zone, part: "/primaries", query: {}, body: { primaries: [from], settings } };
+    return { zone, part: "/primaries", query: {}, body: { primaries: [from], settings }, changesZone: true };
   };
   return importForm(fields, source, go);
 }

@@ -180,8 +180,9 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
   let shownWarnings = [];
   let planCount = 0;
 
-  const makePlan = async () => {
-    const zones = await readZones(controls.domain.value, signal);
+  /** Creating the zone passes no signal, because it continues when the user leaves the page. */
+  const makePlan = async (planSignal) => {
+    const zones = await readZones(controls.domain.value, planSignal);
     const [zone] = zones;
     const ownServers = (members.length ? members.slice(0, 3) : [""]).map(
       (_, index) => `ns${index + 1}.${stripDot(zone.name)}`,
@@ -197,10 +198,10 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
       controls[host] ??= text(host, members[suggested.indexOf(host)]);
       return splitList(controls[host].value);
     };
-    const readings = await readHosts(zone.name, Object.values(answers).flat(), signal);
+    const readings = await readHosts(zone.name, Object.values(answers).flat(), planSignal);
     const views = entered("views");
     const plan = { zones, views, suggested, answers, ...planRecords(zone, answers, readings, addresses) };
-    return { ...plan, warnings: [], ...(plan.errors.length ? {} : await review(plan, signal)) };
+    return { ...plan, warnings: [], ...(plan.errors.length ? {} : await review(plan, planSignal)) };
   };
   const hostField = (host) => {
     const hint = members.includes(controls[host].value) && HINTS.memberAddress;
@@ -224,7 +225,7 @@ export async function guidedSetup({ signal, go, zones: allZones, query }) {
   };
   const refresh = async () => {
     const number = ++planCount;
-    const plan = await makePlan().catch((error) => error);
+    const plan = await makePlan(signal).catch((error) => error);
     if (number !== planCount || signal.aborted) return;
     if (!(plan instanceof Error)) return draw(plan);
     setText(create, "Create the zone");
