@@ -1,7 +1,7 @@
 """No form overwrites what someone else has changed since the user saw it.
 
 A form is a call of `dialog`, `form` or `new SaveBar`. It is named `FILE:FUNCTION`, after the named function
-around it. Each one needs a case here, or an entry in `EDITS_NOTHING`.
+around it. Each one needs a case here, or an entry in `WITHOUT_CASE`.
 """
 
 import re
@@ -27,10 +27,49 @@ UI = REPOSITORY / "aspen/ui"
 FORM = re.compile(r"(?<![\w.`])(?<!function )(?:dialog|form|new SaveBar)\((?!\w*\) \{)")
 FUNCTION = re.compile(r"\bfunction (\w+)\(|^(?:export )?class (\w+)")
 
-EDITS_NOTHING: dict[str, list[str]] = {
-    "It only shows or asks something.": [],
-    "It creates something, and the node refuses a name that is taken.": [],
-    "It confirms an action that replaces nothing that someone else could have entered.": [],
+WITHOUT_CASE: dict[str, list[str]] = {
+    "It stores nothing on the node.": [
+        "cluster/access.js:showSecret",
+        "cluster/changes.js:showReferences",
+        "header.js:showShortcuts",
+        "header.js:signOut",
+        "keys/folder.js:exportFolder",
+        "packets/packets.js:mount",
+        "packets/stored.js:filterForm",
+        "queries/lookup.js:questionForm",
+        "services/services.js:showRegisterHelp",
+        "token.js:promptForToken",
+        "zones/records/findings.js:showZoneCheck",
+        "zones/secondaries.js:showConfiguration",
+        "zones/views/picker.js:openAsAddress",
+    ],
+    "It is a step of another form.": [
+        "api.js:confirmPublishing",
+        "cluster/settings.js:saveValues",
+        "dialog.js:dialog",
+        "keys/folder.js:askForDestination",
+        "keys/keys.js:createKey",
+        "save.js:confirmConflicts",
+        "services/check_changes.js:confirmWithoutPassing",
+        "zones/records/bulk.js:setTtls",
+    ],
+    "It creates something, and the node never replaces what exists.": [
+        "cluster/access.js:create",
+        "cluster/changes.js:addMember",
+        "cluster/notifications.js:add",
+        "zones/bulk.js:copyZone",
+        "zones/questions.js:guidedSetup",
+    ],
+    "It confirms an action on something that no user can edit.": [
+        "cluster/changes.js:removeMember",
+        "cluster/notifications.js:remove",
+        "overview/attention.js:overrideButton",
+        "services/services.js:confirmDrain",
+    ],
+    "It deletes what a client keeps rewriting, whichever version is stored by then.": [
+        "keys/value.js:ValuePanel",
+        "packets/packets.js:confirmDeletion",
+    ],
 }
 
 
@@ -650,3 +689,7 @@ def find_forms() -> set[str]:
             if FORM.search(line):
                 forms.add(f"{path.relative_to(UI)}:{function}")
     return forms
+
+
+def test_every_form_has_a_case():
+    assert find_forms() == set().union(*CASES.values(), *WITHOUT_CASE.values())
