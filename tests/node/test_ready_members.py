@@ -53,6 +53,7 @@ def test_silent_leader_leaves_the_name_and_its_removal_names_what_is_left(tmp_pa
     cluster = Cluster(tmp_path, 3)
     for node in cluster:
         node.host = f"127.0.1.{node.node_id}"
+        node.settings["ASPEN_NODE_NAME"] = f"ns{node.node_id}"
     for node in cluster:
         node.peers = [other.as_peer for other in cluster if other is not node]
 
@@ -75,6 +76,7 @@ def test_silent_leader_leaves_the_name_and_its_removal_names_what_is_left(tmp_pa
         own.cli_json(
             "zone", "create", "shop.example", "--ns", "ns", *(f"--record={each}" for each in records)
         )
+        own.cli_json("zone", "create", "other.example", "--ns", f"ns{lost.node_id}.example.net.")
         assert "voters_missing" not in problems()
         with lost.paused():
             wait_for_name(own, other)

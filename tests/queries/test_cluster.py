@@ -109,7 +109,7 @@ def test_counts_are_exact_at_a_low_rate(cluster):
                 "key": "missing.low.test.",
                 "count": 3,
                 "rcode": "NXDOMAIN",
-                "example_client": HOST,
+                "example_client": "127.0.0.9",
                 "usual_type": "TXT",
                 "client_name": "",
             }

@@ -117,7 +117,7 @@ def test_membership_changes(browser, tmp_path, request):
         assert lost.node_id not in own.roles()
 
         button(page, "Add member").click()
-        ticket = page.get_by_text("aspen setup --join").inner_text().split()[3]
+        ticket = page.locator("dialog").get_by_text("aspen setup --join").inner_text().split()[3]
         shows(page, "That doesn’t copy the admin token")
         look_twice("add")
         new = NodeProcess(4, tmp_path / "new")

@@ -113,6 +113,17 @@ async def test_service_is_found_by_its_dns_names_and_endpoints(empty_node):
         assert await found(empty_node, text) == [("service", "web / one")]
     assert await found(empty_node, "[2001:db8::7]:5432") == [("service", "db / two")]
     assert await found(empty_node, "192.0.2.7:81") == []
+    for text in (
+        "a..b",
+        "%5C",
+        "%5C999",
+        "%00",
+        "%C3%BC..",
+        "fe80::1%25eth0",
+        "a." * 127 + "a",
+        "_._.service",
+    ):
+        assert await found(empty_node, text) == []
 
 
 async def test_instance_that_nobody_renews_is_stale(empty_node, monkeypatch):
