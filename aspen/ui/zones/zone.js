@@ -112,7 +112,6 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       ]);
     };
     const poll = async () => {
-      saveController?.draw(); // The token may have lost a permission.
       try {
         const [latest, names] = await Promise.all([read(), listViewNames(signal)]);
         for (const field of Object.keys(zone)) delete zone[field]; // The node omits those that don't apply.

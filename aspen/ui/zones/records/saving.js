@@ -4,6 +4,7 @@ import { send } from "../../api.js";
 import { attempt, diffList, notify, SaveBar } from "../../changes.js";
 import { badge, copyButton, note, refocus } from "../../dom.js";
 import { pluralize, toSentence } from "../../format.js";
+import { live } from "../../live.js";
 import { fullName } from "../views/names.js";
 import { zoneLabel } from "../wording.js";
 import { conflictPrompt, findConflict, resolvedChanges } from "./conflicts.js";
@@ -96,6 +97,7 @@ export class SaveController {
     this.reader = new RecordReader(draft);
     draft.addEventListener("change", () => this.draw());
     draft.signal.addEventListener("abort", () => this.#dryRunController.abort());
+    live.subscribe(() => this.draw(), draft.signal); // The token may have lost a permission.
     this.draw();
   }
 
