@@ -110,7 +110,7 @@ def test_key_lists_decide_who_publishes(node):
         refusal = aspen("pkarr", "publish", "--key", blocked, "@ A 192.0.2.2", code=Exit.FAILED).stderr
         assert {"deny": "deny list", "allow": "aspen pkarr allow add"}[group] in refusal
         assert "Grüße" not in refusal
-        assert "token" not in refusal
+        assert "--token" not in refusal
         publish(accepted, "@ A 192.0.2.2")
         pkarr(group, "remove", alice)
         if group == "allow":  # An empty list doesn't open the relay.

@@ -52,6 +52,7 @@ ARGUMENTS = {
     "migrate powerdns": "http://127.0.0.1:1 --api-key-file api-key",
     "record comment": "a.test A text",
     "record reset": "a.test..office",
+    "service register": "web --address 192.0.2.1",
     "token set": "t --days 1",
     "zone dnssec-key import": "a.test zone.private",
     "zone import": "a.test a.zone",
