@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
@@ -342,7 +343,8 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         has_entry = cursor.next()
 
 
-class HistoryPosition(NamedTuple):
+@dataclass(frozen=True)
+class HistoryPosition:
     """How far a reader has followed the history."""
 
     environment: object
