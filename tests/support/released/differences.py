@@ -50,6 +50,9 @@ def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Itera
             else:
                 yield f"{where}.{name} is missing"
     elif isinstance(old, list):
+        if where.endswith("response.settings"):  # A later version may share more of them.
+            names = {setting["name"] for setting in old}
+            new = [setting for setting in new if setting["name"] in names]
         if values and len(old) != len(new):
             yield f"{where} had {len(old)} items, has {len(new)}: {old!r:.300} became {new!r:.300}"
         else:
