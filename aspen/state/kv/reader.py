@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
@@ -343,13 +342,12 @@ def _walk(cursor: Any, range_: KvRange) -> Iterator[tuple[bytes, bytes]]:
         has_entry = cursor.next()
 
 
-@dataclass(frozen=True)
 class HistoryPosition:
-    """How far a reader has followed the history."""
+    """How far a reader has followed the history. See `LmdbKv.environment` for `environment`."""
 
-    environment: object
-    """See `LmdbKv.environment`."""
-    revision: int
+    def __init__(self, environment: object, revision: int) -> None:
+        self.environment = environment
+        self.revision = revision
 
 
 class LmdbKvSource:
