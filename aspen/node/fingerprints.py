@@ -10,7 +10,7 @@ from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import check_view_name
 from aspen.errors import HttpError, InvariantViolation
 from aspen.http.grants import GRANTS, check_subject
-from aspen.http.permissions import ALL_ZONES, zone_resource
+from aspen.http.permissions import ALL_ZONES, may_read_all_variants, zone_resource
 from aspen.http.server.routing import Caller
 from aspen.http.tokens import STORED_TOKENS, check_token_name
 from aspen.operations.registry import parse_service
@@ -27,8 +27,11 @@ from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS
 def find_subject(caller: Caller, kind: str, name: str) -> Subject:
     if kind == "records":
         apex, view = zone_name_from_text(name)
-        # This covers the variants, of which a mere reader may not be allowed to know.
         caller.require_record_access(apex, (), view)
+        if not view and not may_read_all_variants(caller, apex):
+            raise HttpError(
+                403, "no_right", f"this covers variants, which the {caller.author_name} may not read"
+            )
         return Subject(Aspect.RECORDS, CONSUMER_CONFIGS.prefix, apex, view)
     if kind in ("zone", "signing"):
         apex = apex_from_text(name)

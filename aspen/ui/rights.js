@@ -50,6 +50,11 @@ export function mayWrite(kind, ...args) {
   );
 }
 
+/** Return false if `zone-only:NAME` hides the zone's variants. */
+export function mayReadVariants(name) {
+  return identity.admin || coversWithVariants([...identity.read, ...identity.write], name);
+}
+
 /** Like `mayWrite`, for a zone object from the API. A catalog zone requires permission for all zones. */
 export function mayWriteIn(zone, kind, ...args) {
   return mayWrite(kind, fullName(zone), ...args) && (!zone.catalog || mayWrite("zone", "*"));

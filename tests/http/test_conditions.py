@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from aspen.client import NodeClient, NodeZones, idempotent_writes, if_unchanged
 from aspen.errors import ClientError, OutcomeUnknown
+from aspen.operations.conditions import KINDS
 from aspen.state.commands import Conditional, decode_command, encode_command
 from aspen.state.idempotency.commands import Idempotent
 from tests.support.node_handle import everything, quiet_node
@@ -203,3 +204,23 @@ async def test_refusals(node):
     for kind, name in (("tsig-key", "key"), ("view", "lab"), ("zone", "other"), ("records", "other")):
         request = await conditional(node, kind, name, settings(1))
         assert (await node.send(*request, Authorization=f"Bearer {created.json['token']}")).status == 403
+
+
+@pytest.mark.parametrize(
+    ("permissions", "kinds"),
+    [
+        ({"write": ["keys:", "cluster"]}, ""),
+        ({"write": ["relay"]}, ""),
+        ({"read": ["packets"]}, "allowed-key denied-key"),
+        ({"write": [f"zone-only:{ZONE}", f"zone:{ZONE}..lab"]}, "zone signing"),
+        ({"write": [f"zone:{ZONE}"], "only": [f"www.{ZONE} A"]}, "zone records signing"),
+        ({"read": ["zone:*"]}, "zone signing view forward"),
+    ],
+)
+async def test_token_gets_only_fingerprints_of_what_it_may_read(node, permissions, kinds):
+    token = (await node.send("PUT", "/v1/tokens/limited", permissions)).json["token"]
+    names = {"view": "lab", "allowed-key": "y" * 52, "denied-key": "y" * 52}
+    for kind in KINDS:
+        path = f"/v1/fingerprint?kind={kind}&name={names.get(kind, ZONE)}"
+        answer = await node.send("GET", path, Authorization=f"Bearer {token}")
+        assert answer.status == (200 if kind in kinds.split() else 403), kind

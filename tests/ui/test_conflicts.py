@@ -275,10 +275,10 @@ def import_file(page, node):
     return Race(in_dialog(page, "Import"), read)
 
 
-def preview_paste(page: Page, node: NodeProcess, name: str) -> None:
+def preview_paste(page: Page, node: NodeProcess, name: str, resource: str = "zone") -> None:
     """Paste a new address for `www`, with a token that may change nothing else."""
     zone(node, name, ("www", "A", "192.0.2.1"))
-    secret = token(node, name.replace(".", "-"), write=[f"zone:{name}"], only=[f"www.{name} A"])
+    secret = token(node, name.replace(".", "-"), write=[f"{resource}:{name}"], only=[f"www.{name} A"])
     visit(page, f"zones/{name}", secret)
     choose(page, "Actions", "Paste records")
     page.get_by_label("Replace the records").check()
@@ -630,6 +630,16 @@ def test_change_between_the_read_and_the_write_is_a_conflict(page, ui_node):
 def test_paste_ignores_a_change_to_another_name(page, ui_node):
     preview_paste(page, ui_node, "busy.example")
     set_www(ui_node, "busy.example", name="other", data=["192.0.2.3"])
+    in_dialog(page, "Add records").click()
+    shows(page, "Added 1 record and removed 1.")
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_paste_without_a_fingerprint_shows_a_conflict(page, ui_node):
+    preview_paste(page, ui_node, "bare.example", "zone-only")
+    set_www(ui_node, "bare.example", data=["192.0.2.3"])
+    in_dialog(page, "Add records").click()
+    shows(page, "the zone has changed since the preview")
     in_dialog(page, "Add records").click()
     shows(page, "Added 1 record and removed 1.")
 

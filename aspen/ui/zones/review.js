@@ -4,6 +4,7 @@ import { send } from "../api.js";
 import { button, diffList } from "../changes.js";
 import { announce, badge, h, loadingState, refocus, show } from "../dom.js";
 import { formatCount, pluralize, stripDot, toSentence } from "../format.js";
+import { mayReadVariants } from "../rights.js";
 import { conflictError, fingerprintOf, sendIf } from "../save.js";
 import { zoneRoute } from "./hosts.js";
 import { relativeName } from "./records/names.js";
@@ -101,7 +102,8 @@ export class ImportPreview {
     const requestId = this.#requestId;
     let fingerprint = null;
     const dryRun = async () => {
-      if (source.changesZone) fingerprint = await fingerprintOf("records", source.zone);
+      if (source.changesZone && mayReadVariants(source.zone))
+        fingerprint = await fingerprintOf("records", source.zone);
       return this.#send(send, "/v1/dry-run/", source);
     };
     const result = await dryRun().catch((error) => error);
@@ -137,7 +139,7 @@ export class ImportPreview {
     if (!source.changesZone) return this.#send(send, "/v1/", source);
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       try {
-        return await this.#send(sendIf(this.#fingerprint), "/v1/", source);
+        if (this.#fingerprint) return await this.#send(sendIf(this.#fingerprint), "/v1/", source);
       } catch (error) {
         if (error.code !== "changed_since") throw error;
       }
@@ -145,6 +147,8 @@ export class ImportPreview {
       // A paste leaves other records alone, so a change to those is no conflict.
       const hasSameEffect = JSON.stringify(this.result?.rrsets) === JSON.stringify(reviewed.rrsets);
       if (source.part !== "/paste" || !hasSameEffect) break;
+      // A token for `zone-only:NAME` gets no fingerprint, so the second dry run is its only check.
+      if (!this.#fingerprint) return this.#send(send, "/v1/", source);
     }
     throw conflictError("the zone has changed since the preview. Review the new diff");
   }
