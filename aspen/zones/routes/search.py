@@ -36,8 +36,6 @@ class SearchResults:
         """True if the search ran out of time before it had scanned all zones."""
         self.too_large = False
         """True if the search stopped because the next hit would have exceeded `max_bytes`."""
-        self.searched = 0
-        """The number of zones that were scanned to their end."""
         self._max_hits = max_hits
         self._free_bytes = max_bytes
 
@@ -105,8 +103,6 @@ class ZoneSearch:
                         await self._search_zone(caller, name, parts, results, pace)
                     if results.is_full:
                         break
-                    if not name.view:
-                        results.searched += 1
                     await pace.throttle()
         except TimeoutError:
             results.timed_out = True

@@ -122,6 +122,7 @@ async def test_service_is_found_by_its_dns_names_and_endpoints(empty_node):
         "fe80::1%25eth0",
         "a." * 127 + "a",
         "_._.service",
+        "%F0%9F%8C%B2" * 255,
     ):
         assert await found(empty_node, text) == []
 
