@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 _HOST_AND_PORT: Final = re.compile(r"(?:\[([^][]+)\]|([^][:]+))(?::0*([0-9]{1,5}))?")
-_MAX_PORT: Final = 65_535
+MAX_PORT: Final = 65_535
 
 
 def split_host_port(
@@ -27,7 +27,7 @@ def split_host_port(
         port = default_port
     else:
         return None
-    return (host, port) if port is not None and min_port <= port <= _MAX_PORT else None
+    return (host, port) if port is not None and min_port <= port <= MAX_PORT else None
 
 
 def split_peer_address(text_untrusted: str) -> tuple[str, int] | None:

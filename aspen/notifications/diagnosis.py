@@ -24,8 +24,8 @@ _LATE: Final = "the server didn't answer in time"
 _REFUSED_RECIPIENT: Final = "the mail server refused the recipient"
 _CONNECTING: Final = frozenset({"create_connection", "connect", "starttls", "login"})
 """The functions of `socket`, `urllib3` and `smtplib` that run before any of the message is sent."""
-_GATEWAY_TIMEOUTS: Final = ("504", "524")
-"""A proxy has passed the request on, and has given up waiting."""
+_OPEN_STATUSES: Final = ("2", "302", "303", "504", "524")
+"""The server may have acted before it redirected, or a proxy has given up waiting for it."""
 
 
 class Diagnosis(logging.Handler):
@@ -47,9 +47,10 @@ class Diagnosis(logging.Handler):
         if reason := next(filter(None, map(_explain, errors)), None):
             self._failures.append(Failure(reason, "nobody" if any(map(_is_definite, errors)) else "unknown"))
         elif status := re.search(r"error=(\d{3})(\d\d)?\b", line):  # ntfy appends two digits of its own.
-            is_open = status[1].startswith("2") or status[1] in _GATEWAY_TIMEOUTS
             reason = f"the server answered with HTTP status {status[1]}"
-            self._failures.append(Failure(reason, "unknown" if is_open else "nobody"))
+            self._failures.append(
+                Failure(reason, "unknown" if status[1].startswith(_OPEN_STATUSES) else "nobody")
+            )
         elif line.startswith("SMTP recipient"):  # With `cc` or `bcc`, the others have got the mail.
             self._has_reached_some = True
             self._failures.append(Failure(_REFUSED_RECIPIENT))

@@ -12,11 +12,13 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from logging.handlers import BufferingHandler
 from typing import Any, Final
+from urllib.parse import parse_qsl
 
 import apprise
 from apprise.plugins import url_to_dict
 
 from aspen import limits
+from aspen.base.addresses import MAX_PORT
 
 _INVALID: Final = (
     "Apprise can't use this URL: use a form such as mailtos://USER:PASSWORD@HOST?from=ADDRESS&to=ADDRESS, "
@@ -27,6 +29,14 @@ _AMBIGUOUS_LOGIN: Final = (
     "write %40 for @, %3A for :, %2F for /, %3F for ? and %23 for #"
 )
 _WEBHOOKS: Final = frozenset({"JSON", "XML", "Form"})
+_UNENCODED_LOGIN: Final = re.compile(
+    r"""\w+://(
+        [^/?#@]*@[^/?#]*@                             # A second @,
+      | [^/?#:]*:[^/?#:]*:[^/?#]*@                    # a second colon,
+      | [^/?#@:[]*:(?!\d+[/?#])[^/?#@]*[/?#].*@       # or a password that ends before its @.
+    )""",
+    re.VERBOSE,
+)
 _WITH_LOGIN: Final = _WEBHOOKS | {"E-Mail", "ntfy"}
 _WITH_KNOWN_OPTIONS: Final = _WITH_LOGIN | {"Slack", "Discord", "Telegram"}
 _UNDECLARED_OPTIONS: Final = {"E-Mail": ["name"], "ntfy": ["tags"], "Discord": ["botname"]}
@@ -64,7 +74,7 @@ def load(url: str) -> tuple[Any, str | None]:
     with listening(complaints, logging.WARNING):
         service = apprise.Apprise.instantiate(url, asset=asset)
     if service is None:
-        return None, _AMBIGUOUS_LOGIN if _has_ambiguous_login(url) else _INVALID
+        return None, _AMBIGUOUS_LOGIN if _UNENCODED_LOGIN.match(url) else _INVALID
     options = url_to_dict(url).get("qsd", {})  # type: ignore[no-untyped-call]
     refusal = next(_faults(url, service, options), None)
     if refusal is None and any(record.levelno == logging.WARNING for record in complaints.buffer):
@@ -84,15 +94,15 @@ def _configure(service: Any, options: Collection[str]) -> None:
         service.action = "new"
 
 
-def _has_ambiguous_login(url: str) -> bool:
-    login, _, _host = re.split("[/?#]", url.partition("://")[2])[0].rpartition("@")
-    return "@" in login or login.count(":") > 1
-
-
 def _faults(url: str, service: Any, options: Collection[str]) -> Iterator[str]:
     name = str(service.service_name)
-    if name in _WITH_LOGIN and _has_ambiguous_login(url):
+    if name in _WITH_LOGIN and _UNENCODED_LOGIN.match(url):
         yield _AMBIGUOUS_LOGIN
+    if service.port and not 0 < service.port <= MAX_PORT:
+        yield f"the URL's port must be 1 to {MAX_PORT}"
+    names = [option for option, _ in parse_qsl(url.partition("?")[2])]
+    if len(set(names)) < len(names):
+        yield "the URL repeats an option, and only the last would count: write a list as in to=A,B"
     if service.optional:
         yield "the URL's option `optional` would hide failures: remove it"
     if name in _WITH_KNOWN_OPTIONS and _has_unknown_option(service, options):
@@ -113,7 +123,9 @@ def _faults(url: str, service: Any, options: Collection[str]) -> Iterator[str]:
 
 def _mail_faults(service: Any) -> Iterator[str]:
     if not service.smtp_host:
-        yield f"the URL names no mail server, or {_AMBIGUOUS_LOGIN}"
+        yield "the URL names no mail server: use the form mailtos://USER:PASSWORD@HOST:PORT"
+    if not f"{service.user}{service.password}".isascii():
+        yield "Apprise can log in to a mail server only with ASCII: choose another user name or password"
     if service.invalid_targets:
         yield "the URL has a recipient that isn't a mail address: write to=ADDRESS,ADDRESS"
     if service.port == smtplib.SMTP_SSL_PORT and service.secure_mode != "ssl":

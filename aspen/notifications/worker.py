@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import apprise
 import msgspec
+import requests
 from apprise.conversion import convert_between
 
 from aspen import limits
@@ -91,6 +92,8 @@ def _trust_system_cas() -> None:
 
     `requests` takes either one file or one directory. Naming a private CA's file would lose the public CAs.
     """
+    # Unless a bundle is named, `requests` 2.32.0 to 2.32.4 use the one that they have loaded on import.
+    os.environ.setdefault("CURL_CA_BUNDLE", requests.utils.DEFAULT_CA_BUNDLE_PATH)
     load = ssl.SSLContext.load_verify_locations
 
     def load_with_defaults(context: ssl.SSLContext, *arguments: Any, **options: Any) -> None:
@@ -104,6 +107,9 @@ def main() -> None:
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
     if not os.environ.get("REQUESTS_CA_BUNDLE"):
         _trust_system_cas()
+    if "redirect=yes" not in job.url:
+        # After other redirects, `requests` asks for the new URL without the message, which seems to succeed.
+        requests.models.REDIRECT_STATI = (307, 308)  # type: ignore[misc]
     with redirect_stdout(sys.stderr):
         outcome = run(job)
     sys.stdout.buffer.write(msgspec.json.encode(outcome))

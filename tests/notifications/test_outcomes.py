@@ -58,6 +58,16 @@ def test_query_with_hyphens_reaches_the_webhook(webhook):
     assert webhook.paths == [f"/{SECRET}?sig=abc"]
 
 
+@pytest.mark.slow
+async def test_redirect_that_loses_the_message_is_a_failure(webhook):
+    webhook.status = 301
+    assert "301" in (await Sender().run(Job(webhook.url, MESSAGE))).failure
+    assert (await Sender().run(Job(f"{webhook.url}?redirect=yes", MESSAGE))).failure is None
+    webhook.status = 308
+    assert (await Sender().run(Job(webhook.url, MESSAGE))).failure is None
+    assert len(webhook.messages) == 1
+
+
 def test_stored_option_cannot_hide_a_failure(webhook):
     webhook.status = 403
     assert "403" in deliver(f"{webhook.url}?optional=yes")[1]

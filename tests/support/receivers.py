@@ -59,12 +59,17 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.paths.append(self.path)
-        status = self.server.status
+        status = 200 if self.path == "/moved" else self.server.status
         if status == 200:
             self.server.messages.append(message)
         self.send_response(status)
+        self.send_header("Location", "/moved")
         self.end_headers()
         self.wfile.write(self.path.encode())  # Error pages often quote the secret path.
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
 
     def log_message(self, *_: object) -> None:
         """Keep the path out of the output that tests search for it."""
