@@ -54,7 +54,7 @@ def _deliver(service: Any, message: Message) -> Failure | None:
         is_delivered = bool(apprise.Apprise(service).notify(*arguments, body_format=_TEXT))
 
     # If the delivery hangs, this thread can still report how far it has come.
-    sending = threading.Thread(target=send, daemon=True)
+    sending = threading.Thread(target=send, name="delivery", daemon=True)
     with urls.listening(diagnosis, logging.DEBUG):
         sending.start()
         sending.join(limits.NOTIFICATION_DELIVERY_MS / 1_000)

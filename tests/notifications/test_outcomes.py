@@ -1,6 +1,7 @@
 """Whether a message has arrived, as the worker judges it with real Apprise."""
 
 import socket
+import threading
 
 import pytest
 
@@ -15,6 +16,16 @@ from tests.support.receivers import GONE, HOST, SECRET, PrivateCa, running_webho
 pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it.
 
 MESSAGE = compose_test("ns1")
+
+
+@pytest.fixture(autouse=True)
+def _await_abandoned_deliveries():
+    """A delivery that hung ends with its server, and its log would count towards the next test's."""
+    earlier = set(threading.enumerate())
+    yield
+    for thread in set(threading.enumerate()) - earlier:
+        if thread.name == "delivery":
+            thread.join()
 
 
 def deliver(url):
@@ -84,7 +95,7 @@ def test_pager_gets_tests_and_recoveries(requests_sent, url, kind):
 @needs("openssl")
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"])
 async def test_private_ca_is_trusted_once_it_is_named(tmp_path, monkeypatch, variable):
-    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):
+    for name in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
         monkeypatch.delenv(name, raising=False)
     ca = PrivateCa(tmp_path)
     with running_webhook(ca) as webhook:
