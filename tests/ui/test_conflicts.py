@@ -1,20 +1,23 @@
 """No form overwrites what someone else has changed since the user saw it.
 
 A form is a call of `dialog`, `form` or `new SaveBar`. It is named `FILE:FUNCTION`, after the named function
-around it. Each one needs a case here, or an entry in `WITHOUT_CASE`.
+around it, and further forms there end in `#2`, `#3` and so on. Each one needs a case here, or an entry in
+`WITHOUT_CASE`. A button that writes without a form isn't found, so its case names none.
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
+from secrets import token_hex
 from tempfile import TemporaryDirectory
 
 import pytest
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.support import REPOSITORY
 from tests.support.e2e.browser import WIDE, api, button, choose, look, opened, shows, token, ui, visit, zone
@@ -30,6 +33,7 @@ FUNCTION = re.compile(r"\bfunction (\w+)\(|^(?:export )?class (\w+)")
 WITHOUT_CASE: dict[str, list[str]] = {
     "It stores nothing on the node.": [
         "cluster/access.js:showSecret",
+        "cluster/changes.js:addMember",
         "cluster/changes.js:showReferences",
         "header.js:showShortcuts",
         "header.js:signOut",
@@ -39,8 +43,11 @@ WITHOUT_CASE: dict[str, list[str]] = {
         "queries/lookup.js:questionForm",
         "services/services.js:showRegisterHelp",
         "token.js:promptForToken",
+        "zones/bulk.js:replaceAddress#2",
         "zones/records/findings.js:showZoneCheck",
         "zones/secondaries.js:showConfiguration",
+        "zones/views/page.js:remove",
+        "zones/views/page.js:remove#2",
         "zones/views/picker.js:openAsAddress",
     ],
     "It is a step of another form.": [
@@ -55,7 +62,6 @@ WITHOUT_CASE: dict[str, list[str]] = {
     ],
     "It creates something, and the node never replaces what exists.": [
         "cluster/access.js:create",
-        "cluster/changes.js:addMember",
         "cluster/notifications.js:add",
         "zones/bulk.js:copyZone",
         "zones/questions.js:guidedSetup",
@@ -64,9 +70,9 @@ WITHOUT_CASE: dict[str, list[str]] = {
         "cluster/changes.js:removeMember",
         "cluster/notifications.js:remove",
         "overview/attention.js:overrideButton",
-        "services/services.js:confirmDrain",
     ],
-    "It deletes what a client keeps rewriting, whichever version is stored by then.": [
+    "It sets a flag, and a colleague can only have done the same.": ["services/services.js:confirmDrain"],
+    "Its route takes no condition, so it deletes whatever a client has stored by then.": [
         "keys/value.js:ValuePanel",
         "packets/packets.js:confirmDeletion",
     ],
@@ -103,6 +109,19 @@ def getter(node: NodeProcess, path: str) -> Callable[[], object]:
     return partial(api, node, "GET", path)
 
 
+def hold_poll(page: Page, text: str) -> None:
+    """Leave the next poll of a URL unanswered, so that a button without a form stays outdated."""
+    held = []
+
+    def hold_first(route: Route) -> None:
+        held.append(route)
+        if len(held) > 1:
+            route.continue_()
+
+    page.route(re.compile(re.escape(text)), hold_first)
+    wait_until(lambda: page.title() and held, "the page polls")  # Handlers run during Playwright's calls.
+
+
 @pytest.fixture(scope="module")
 def ui_node(tmp_path_factory):
     with running(tmp_path_factory.mktemp("conflicts"), 1, settings={"ASPEN_CHECK_LOCAL": "true"}) as cluster:
@@ -122,7 +141,7 @@ def edit_view(page, node):
     return Race(in_dialog(page, "Save"), getter(node, "/v1/views/edited"))
 
 
-@case("zones/views/page.js:remove")
+@case("zones/views/page.js:remove#3")
 def delete_view(page, node):
     api(node, "PUT", "/v1/views/deleted", {})
     visit(page, "zones/views")
@@ -167,6 +186,17 @@ def edit_token(page, node):
     return Race(in_dialog(page, "Save"), getter(node, "/v1/tokens"))
 
 
+@case("cluster/access.js:editToken")
+def set_secret_of_token(page, node):
+    token(node, "rotated", read=["cluster"])
+    visit(page, "access")
+    button(page, "Edit rotated").click()
+    page.get_by_label("New secret").fill(token_hex())
+    theirs = {"secret": token_hex()}
+    api(node, "PATCH", "/v1/tokens/rotated", theirs)
+    return Race(in_dialog(page, "Save"), partial(api, node, "POST", "/v1/tokens/rotated/verify", theirs))
+
+
 @case("cluster/access.js:deleteButton")
 def remove_tsig_key_that_a_zone_has_begun_to_use(page, node):
     api(node, "PUT", "/v1/tsig-keys/spare", {})
@@ -199,7 +229,35 @@ def revoke_grant(page, node):
     return Race(in_dialog(page, "Revoke"), getter(node, "/v1/grants"))
 
 
-# Health checks
+# Services and health checks
+
+
+def show_stale_instance(page: Page, node: NodeProcess, service: str, query: str = "") -> Race:
+    path = f"/v1/kv/aspen/services/{service}/a"
+    api(node, "PUT", path + query, {"addresses": ["192.0.2.7"]})
+    visit(page, f"services?q={service}", token(node, service, write=[f"keys:aspen/services/{service}/"]))
+    remove = button(page, f"Remove {service} a")
+    remove.wait_for()
+    hold_poll(page, "/v1/leases?")
+    return Race(remove, lambda: api(node, "GET", path)["value"])
+
+
+@case()
+def remove_instance_that_was_rewritten(page, node):
+    race = show_stale_instance(page, node, "rewritten")
+    api(node, "PUT", "/v1/kv/aspen/services/rewritten/a", {"addresses": ["192.0.2.8"]})
+    return race
+
+
+@case()
+def remove_instance_whose_lease_was_renewed(page, node):
+    lease = api(node, "POST", "/v1/leases", {"ttl_ms": 600_000})["lease"]
+
+    def age(route: Route) -> None:
+        route.fulfill(json={"leases": [{"lease": lease, "ttl_ms": 600_000, "remaining_ms": 1}]})
+
+    page.route(re.compile(r"/v1/leases\?"), age)  # Only the page sees the lease run low.
+    return show_stale_instance(page, node, "renewed", f"?lease={lease}")
 
 
 def put_check(node: NodeProcess, service: str, address: str) -> Callable[[], object]:
@@ -365,6 +423,30 @@ def consume_catalog(page, node):
         address = offer_zone(primary, "consumed.example", ("version", "TXT", "2"))
         api(node, "POST", f"{route}/consumer", {"primaries": [address]})
     return Race(button(page, "Consume catalog"), lambda: api(node, "GET", route)["secondary"]["primaries"])
+
+
+def change_primaries(page: Page, node: NodeProcess, name: str, part: str) -> Callable[[], object]:
+    """Show the settings of a secondary zone or a consumed catalog, and then give it another primary."""
+    route = f"/v1/zones/{name}"
+    with other_server() as primary:
+        address = offer_zone(primary, name, ("version", "TXT", "2"))
+        api(node, "POST", f"{route}/{part}", {"primaries": [address]})
+        visit(page, f"zones/{name}/settings")
+        shows(page, f"Transferred from {address}")
+        hold_poll(page, f"{name}.?consistency=stale")
+        api(node, "POST", f"{route}/{part}", {"primaries": [address, own_address(node)]})
+    return lambda: api(node, "GET", route).keys() & {"secondary", "consumer"}
+
+
+@case()
+def promote_zone(page, node):
+    read = change_primaries(page, node, "promoted.example", "primaries")
+    return Race(button(page, "Promote to primary"), read)
+
+
+@case()
+def stop_consuming(page, node):
+    return Race(button(page, "Stop consuming"), change_primaries(page, node, "stopped.example", "consumer"))
 
 
 @case("zones/catalog.js:confirmRemovals")
@@ -689,16 +771,39 @@ def test_hidden_tab_catches_up(page, ui_node):
     shows(page, "meanwhile.example")
 
 
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_user_may_replace_a_secret_after_seeing_the_conflict(page, ui_node):
+    token(ui_node, "insisted", read=["cluster"])
+    visit(page, "access")
+    button(page, "Edit insisted").click()
+    page.get_by_label("New secret").fill(mine := token_hex())
+    api(ui_node, "PATCH", "/v1/tokens/insisted", {"secret": token_hex()})
+    in_dialog(page, "Save").click()
+    shows(page, "Save again to replace it")
+    in_dialog(page, "Save").click()
+    shows(page, "Saved insisted.")
+    assert api(ui_node, "POST", "/v1/tokens/insisted/verify", {"secret": mine})["matches"]
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_registrar_page_follows_the_name_servers(page, ui_node):
+    zone(ui_node, "delegated.example")
+    visit(page, "zones/delegated.example/registrar")
+    shows(page, "ns1.delegated.example")
+    set_www(ui_node, "delegated.example", op="add", name="@", type="NS", data=["ns.other.example."])
+    shows(page, "ns.other.example")
+    look(page, "registrar-follows")
+
+
 def find_forms() -> set[str]:
-    forms = set()
+    counts: Counter[str] = Counter()
     for path in UI.rglob("*.js"):
         function = ""
         for line in path.read_text().splitlines():
             if match := FUNCTION.search(line):
                 function = match[1] or match[2]
-            if FORM.search(line):
-                forms.add(f"{path.relative_to(UI)}:{function}")
-    return forms
+            counts[f"{path.relative_to(UI)}:{function}"] += len(FORM.findall(line))
+    return {f"{name}#{index + 1}" if index else name for name in counts for index in range(counts[name])}
 
 
 def test_every_form_has_a_case():

@@ -143,6 +143,10 @@ def test_unsigned_zone_with_a_leftover_ds_is_bogus(page, ui_node, registry, name
     del registry.records[f"{name}.", "DS"]
     button(page, "Ask the parent").click()
     shows(page, "Insecure: validators treat this zone as unsigned")
+    expect(page.get_by_text("unsigned, and bogus")).to_have_count(0)
+    registry.records[f"{name}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
+    api(ui_node, "POST", f"/v1/zones/{name}/dnssec", {"step": "check-parent"})
+    shows(page, "unsigned, and bogus")  # The header follows someone else's check.
 
 
 def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry, name):

@@ -18,7 +18,7 @@ import {
 } from "../dom.js";
 import { field, fieldError, input, select } from "../form.js";
 import { formatDateTime, stripDot } from "../format.js";
-import { save } from "../save.js";
+import { conflictError, fingerprintOf, save, sendIf } from "../save.js";
 import { NODE_URL } from "../session.js";
 import { allZones } from "../zones/all.js";
 import {
@@ -250,6 +250,14 @@ export function mount(root, { signal, query }) {
   }
 
   async function editToken(name, seen) {
+    let fingerprint = await fingerprintOf("token", name);
+    // A secret can't be read and compared, so a new one requires that the whole token is unchanged.
+    const sendSecret = (method, path, body) =>
+      sendIf(fingerprint)(method, path, body).catch(async (error) => {
+        if (error.code !== "changed_since") throw error;
+        fingerprint = await fingerprintOf("token", name);
+        throw conflictError("someone else has changed this token, perhaps its secret. Save again to replace it");
+      });
     const permissions = await permissionsField(await allZones(signal), signal, { granted: seen });
     const lifetime = select(["As before", ...Object.keys(EXPIRY_DAYS)]);
     const secret = input({ class: "mono" });
@@ -261,7 +269,7 @@ export function mount(root, { signal, query }) {
     const run = () => {
       const expires = lifetime.value in EXPIRY_DAYS ? lifetime.value.toLowerCase() : seen.expires;
       const write = (sendIfUnchanged, { expires: newExpiry, ...changes }) =>
-        sendIfUnchanged("PATCH", `/v1/tokens/${name}`, {
+        (secret.value.trim() ? sendSecret : sendIfUnchanged)("PATCH", `/v1/tokens/${name}`, {
           ...changes,
           expires_in_s: newExpiry && EXPIRY_DAYS[lifetime.value] * 86_400,
           secret: secret.value.trim() || undefined,

@@ -14,6 +14,7 @@ import { asText, decodeBase64, formatAge, formatCount, pluralize } from "../form
 import { restoreKey } from "../keys/store.js";
 import { live } from "../live.js";
 import { identity, mayWrite, readableResources } from "../rights.js";
+import { conflictError } from "../save.js";
 import { checkPage, editCheck } from "./check_changes.js";
 import * as checkStatus from "./check_status.js";
 
@@ -109,7 +110,7 @@ function describeInstance({ registration, entry, lease, drained, ...names }) {
     tags: [tags].flat().join(" "),
     details: details.filter(Boolean).join("; "),
     ttl_s,
-    staleEntry: isStale && { value: entry.value, ttl_ms: lease?.ttl_ms ?? 0 },
+    staleEntry: isStale && { value: entry.value, ttl_ms: lease?.ttl_ms ?? 0, revision: entry.mod_revision },
   };
 }
 
@@ -267,7 +268,13 @@ export function mount(root, { signal, query, go, rest }) {
   }
 
   async function remove({ service, id, path, staleEntry }) {
-    await send("DELETE", `/v1/services/${path}`);
+    const conflict = conflictError(`${service} / ${id} has changed or is alive again, so nothing was removed`);
+    // Renewing a lease doesn't change the key's revision, so the condition alone would miss that.
+    const { instances } = await readInstances();
+    if (!instances.some((item) => item.path === path && item.staleEntry)) throw conflict;
+    await send("DELETE", `/v1/kv/${PREFIX}${path}?if_mod_revision=${staleEntry.revision}`).catch((error) => {
+      throw error.status === 409 ? conflict : error;
+    });
     await load();
     const undo = async () => {
       await restoreKey(PREFIX + path, staleEntry, 0);

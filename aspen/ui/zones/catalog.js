@@ -65,7 +65,11 @@ export function catalogSection(zone, reload) {
   const { serial, members, error, held, notes } = zone.consumer;
   const route = zoneRoute(zone.name, "/consumer");
   const stop = async () => {
-    await send("DELETE", route).then(reload);
+    const fieldsOf = ({ consumer, secondary }) => ({ primaries: consumer ? secondary.primaries : [] });
+    const read = () => json(zoneRoute(zone.name)).then(fieldsOf);
+    const subject = { kind: "zone", name: zone.name, read, labels: { primaries: "Consumed from" } };
+    await save(subject, fieldsOf(zone), { primaries: [] }, (sendIfUnchanged) => sendIfUnchanged("DELETE", route));
+    await reload();
     const undo = () => send("POST", route, {}).then(reload);
     notify(`Stopped consuming ${stripDot(zone.name)}. Its members remain as secondary zones.`, { undo });
   };

@@ -2,7 +2,8 @@
 // reverse zone has no registrar: the provider of its addresses delegates it. Nor has a private zone.
 
 import { json } from "../api.js";
-import { breadcrumbs, h, heading, note, show } from "../dom.js";
+import { keepCurrent } from "../current.js";
+import { breadcrumbs, h, heading, loadingState, note, redraw, show } from "../dom.js";
 import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { isPrivate, zonePage, zoneRoute } from "./hosts.js";
@@ -12,6 +13,7 @@ import { mount as signing } from "./signing.js";
 import { copyableFields } from "./steps.js";
 import { callout, delegationTitle, isPrivateZone } from "./wording.js";
 
+const REFRESH_MS = 4_000;
 const IMPORTED_NS_WARNING = [
   "These name servers were imported.",
   "If they belong to your previous provider, change the NS records first.",
@@ -69,11 +71,8 @@ async function mountOrigin(root, originName, { signal, go }) {
   return signing(panel, { zone: { name, settings: { views: [] } }, signal, reload: () => go(location.hash) });
 }
 
-export async function mount(root, zoneName, { signal, go, query }) {
-  const zone = await json(zoneRoute(zoneName), { signal, allowedStatuses: [404] });
-  if (zone.error) return mountOrigin(root, zoneName, { signal, go });
-  const name = toUnicode(stripDot(zone.name));
-  const page = zonePage(zone.name);
+async function readDelegation(zoneName, signal) {
+  const zone = await json(zoneRoute(zoneName), { signal });
   const read = async (owner, ...types) => {
     const { records } = await json(zoneRoute(zoneName, `/records?name=${encodeURIComponent(owner)}`), {
       signal,
@@ -89,9 +88,12 @@ export async function mount(root, zoneName, { signal, go, query }) {
       ...glue.map((item) => [`Address ${index + 1}`, item]),
     );
   }
-  const dnssecPanel = h("div");
   const parentZone = await findParentZone(zone.name, signal);
   const [{ network }] = (await parseInput({ zone: zone.name }, signal)).zones;
+  return { servers, fields, parentZone, network, isPresigned: zone.presigned, isInternal: isPrivateZone(zone) };
+}
+
+function instructions(name, { servers, fields, parentZone, network, isPresigned, isInternal }, query) {
   const parentNotice = () => [
     h("h2", null, network ? "No provider is involved" : "No registrar setup needed"),
     h(
@@ -109,26 +111,34 @@ export async function mount(root, zoneName, { signal, go, query }) {
     copyableFields(fields),
     fields.length > servers.length &&
       note("Registrars call these addresses “glue records” or “host records”."),
-    !zone.presigned &&
+    !isPresigned &&
       note("If the registrar has a DS record from a previous provider, remove it two days beforehand."),
     delegationWarnings(servers, fields),
   ];
   const publicInstructions = network ? reverseInstructions(network, fields) : registrarInstructions;
-  const instructions = isPrivateZone(zone) ? privateInstructions(name) : publicInstructions;
+  if (parentZone) return parentNotice();
+  return isInternal ? privateInstructions(name) : publicInstructions;
+}
+
+export async function mount(root, zoneName, { signal, go, query }) {
+  const zone = await json(zoneRoute(zoneName), { signal, allowedStatuses: [404] });
+  if (zone.error) return mountOrigin(root, zoneName, { signal, go });
+  const name = toUnicode(stripDot(zone.name));
+  const page = zonePage(zone.name);
+  const panel = h("div", { class: "step" }, loadingState());
+  const dnssecPanel = h("div");
   const recordsLink = h("a", { class: "button", href: page }, "View records");
   const top = [
     breadcrumbs(["Zones", "#/zones"], [name, page]),
     heading(delegationTitle(zone), null, recordsLink),
   ];
-  show(
-    root,
-    top,
-    h(
-      "div",
-      { class: "halves" },
-      h("div", { class: "step" }, parentZone ? parentNotice() : instructions),
-      dnssecPanel,
-    ),
-  );
+  show(root, top, h("div", { class: "halves" }, h("div", null, panel), dnssecPanel));
+  keepCurrent(panel, {
+    what: "the name servers",
+    read: () => readDelegation(zoneName, signal),
+    draw: (delegation) => redraw(panel, delegation, () => instructions(name, delegation, query)),
+    signal,
+    intervalMs: REFRESH_MS,
+  });
   return signing(dnssecPanel, { zone, signal, reload: () => go(location.hash), isBrief: true });
 }

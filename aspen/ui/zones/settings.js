@@ -78,10 +78,14 @@ function primariesSection(zone, reload) {
   };
   const route = zoneRoute(name, "/primaries");
   const promote = async () => {
-    await send("DELETE", route);
+    const read = async () => ({ primaries: (await json(zoneRoute(name))).secondary?.primaries ?? [] });
+    const subject = { kind: "zone", name, read, labels: { primaries: "Transferred from" } };
+    const former = await save(subject, { primaries }, { primaries: [] }, (sendIfUnchanged, _, current) =>
+      sendIfUnchanged("DELETE", route).then(() => current),
+    );
     const sendIfUnedited = sendIf(await fingerprintOf("records", name));
     const undoPromotion = async () => {
-      await sendIfUnedited("POST", route, { primaries, replace: true }).catch((error) => {
+      await sendIfUnedited("POST", route, { ...former, replace: true }).catch((error) => {
         if (error.code !== "changed_since") throw error;
         throw conflictError("the zone has been edited since, and an undo would lose those edits");
       });

@@ -35,6 +35,7 @@ import { asciiAside, openUpdatesBadge } from "./wording.js";
 const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
 /** A variant shares the keys and settings of its zone. */
 const VARIANT_TABS = { "": TABS[""], history: TABS.history };
+const DNSSEC_REFRESH_MS = 4_000;
 const REGISTRAR_STATUS = {
   join: "DS not yet published",
   submit: "new DS not yet published",
@@ -131,13 +132,16 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       drawHead();
       // If this request fails, the header just shows "signed" or "unsigned".
       if (!view)
-        json(`${path}/dnssec`, { signal }).then(
-          (response) => {
+        keepCurrent(state, {
+          what: "the DNSSEC status",
+          read: () => json(`${path}/dnssec`, { signal }).catch(() => null),
+          draw: (response) => {
             status = response;
             drawHead();
           },
-          () => {},
-        );
+          signal,
+          intervalMs: DNSSEC_REFRESH_MS,
+        });
       if (tab === "signing" || tab === "settings") {
         showBody(element);
         await { signing, settings }[tab].mount(element, { zone, signal, go, query, reload });
