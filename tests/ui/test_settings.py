@@ -112,7 +112,9 @@ def test_settings_are_described_and_changed_together(page, ui_node):
     }
     button(page, "Unset dns_server.resolvers").click()
     add("Also unset", "dns_server.forward_for")
-    add("Also unset", "dns_server.enable_dht_publish")
+    dialog.get_by_label("Also unset").select_option("dns_server.enable_dht_publish")
+    expect(dialog.locator("select:invalid")).to_have_count(1)
+    button(dialog, "Add").click()
     button(dialog, "Unset").click()
     shows(page, "Unset dns_server.resolvers, dns_server.forward_for")
     assert shared() == before

@@ -1,4 +1,7 @@
-"""Signing out ends every tab. These tests drive Chromium directly, because Playwright hides no page."""
+"""Signing out ends every tab, and a hidden tab catches up.
+
+These tests drive Chromium directly, because Playwright hides no page.
+"""
 
 import json
 import subprocess
@@ -6,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from tests.support.e2e.browser import FLAGS, ui
+from tests.support.e2e.browser import FLAGS, api, ui
 from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.programs import program
 from tests.support.waiting import wait_until
@@ -38,10 +41,13 @@ class Tab:
         self._browser = browser
         target = browser.send("Target.createTarget", url="about:blank", newWindow=True)
         self._session = browser.send("Target.attachToTarget", flatten=True, **target)["sessionId"]
+        self._window = browser.send("Browser.getWindowForTarget", **target)["windowId"]
         if is_hidden:
-            window = browser.send("Browser.getWindowForTarget", **target)["windowId"]
-            browser.send("Browser.setWindowBounds", windowId=window, bounds={"windowState": "minimized"})
+            self.set_window("minimized")
         self.open(url)
+
+    def set_window(self, state: str) -> None:
+        self._browser.send("Browser.setWindowBounds", windowId=self._window, bounds={"windowState": state})
 
     def open(self, url: str) -> None:
         self._browser.send("Page.navigate", self._session, url=url)
@@ -104,3 +110,14 @@ def test_sign_out_ends_hidden_tabs_absent_tabs_and_those_with_other_tokens(devto
         absent.wait_for("document.querySelector('dialog[open] input') !== null")
         for tab in (hidden, other, absent):
             assert tab.evaluate("localStorage.length + sessionStorage.length") == 0
+
+
+def test_hidden_tab_catches_up_without_waiting_for_its_interval(devtools, single_node):
+    tab = Tab(devtools, ui(single_node, "access"))
+    tab.shows("No TSIG keys yet")
+    tab.evaluate("performance.now = () => 0")  # No interval ever ends.
+    tab.set_window("minimized")
+    tab.wait_for("document.hidden")
+    api(single_node, "PUT", "/v1/tsig-keys/meanwhile", {})
+    tab.set_window("normal")
+    tab.shows("meanwhile")

@@ -156,10 +156,13 @@ function saveValues(seen, edited) {
  */
 function furtherSettings(label, choices, render) {
   const menu = select(["Choose a setting…", ...choices.map(({ name }) => name)]);
+  const requireAdding = () => menu.setCustomValidity(menu.selectedIndex ? "Choose Add to include this." : "");
+  menu.addEventListener("change", requireAdding);
   const add = button("Add", () => {
     const chosen = choices.find(({ name }) => name === menu.value);
     if (!chosen) return;
     menu.selectedOptions[0].remove();
+    requireAdding();
     const added = render(chosen);
     element.before(added);
     /** @type {HTMLElement | null} */ (added.querySelector("input, select"))?.focus();
