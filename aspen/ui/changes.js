@@ -11,7 +11,7 @@ let toastShownAt = 0;
 
 /**
  * Show a toast and announce it to screen readers. It stays until the next toast or page. If `undo` is given,
- * the toast has an Undo button, bound to Ctrl+Z. `kind` is a badge kind.
+ * the toast has an Undo button, bound to Ctrl+Z. `kind` is a badge kind. Returns the element with the text.
  * @param {string} text
  * @param {{undo?: (() => unknown) | false, kind?: string}} [options]
  */
@@ -32,21 +32,23 @@ export function notify(text, { undo, kind = "well" } = {}) {
       { class: "plain", "data-shortcut": "Ctrl+z" },
     );
   if (toast.contains(previousFocus)) refocus();
-  show(toast, h("p", null, badge(kind, text)), undoButton, button("Close", close, { class: "plain" }));
+  const message = h("p", null, badge(kind, text));
+  show(toast, message, undoButton, button("Close", close, { class: "plain" }));
   toast.hidden = false;
   toastShownAt = Date.now();
   announce(undo ? `${text} Press Control Z to undo.` : text);
+  return message;
 }
 
 window.addEventListener("hashchange", () => (toast.hidden ||= Date.now() - toastShownAt > TOAST_GRACE_MS));
 
-// A double click on a button acts once. By its second click, another control may have taken the button's place.
-let wasButtonClicked = false;
+// A double click on a button or link acts once. By its second click, another control may have taken its place.
+let wasControlClicked = false;
 window.addEventListener(
   "click",
   (event) => {
-    if (event.detail === 1) wasButtonClicked = event.target.closest("button") !== null;
-    if (event.detail < 2 || !wasButtonClicked) return;
+    if (event.detail === 1) wasControlClicked = event.target.closest("button, a") !== null;
+    if (event.detail < 2 || !wasControlClicked) return;
     event.preventDefault();
     event.stopPropagation();
   },

@@ -50,8 +50,9 @@ export function dialog(title, content, { action, run, danger, wide, cancel, sign
       element.remove();
       if (document.activeElement === document.body) refocus(opener);
       if (running) {
-        notify(`“${action}” is already in progress and will continue.`, { kind: "warn" });
+        const message = notify(`“${action}” is already in progress and will continue.`, { kind: "warn" });
         await attempt(async () => (result = (await running) ?? true));
+        if (result && message.isConnected) notify(`“${action}” has finished.`);
       }
       resolve(result);
     });

@@ -60,7 +60,7 @@ function patch(old, fresh) {
 
 /**
  * Call `show(element, render())` if `data` has changed and the element has no open menu. The focus moves to
- * the new element with the same `data-key` or, without one, the same `aria-label`.
+ * the new element with the same `data-key` or, without one, the same `aria-label` or `href`.
  */
 export function redraw(element, data, render) {
   const text = JSON.stringify(data);
@@ -69,7 +69,7 @@ export function redraw(element, data, render) {
   const focused = element.contains(document.activeElement) && document.activeElement;
   show(element, render());
   if (!focused) return;
-  const key = focused.hasAttribute("data-key") ? "data-key" : "aria-label";
+  const key = ["data-key", "aria-label"].find((name) => focused.hasAttribute(name)) ?? "href";
   refocus(element.querySelector(`[${key}="${CSS.escape(focused.getAttribute(key))}"]`));
 }
 

@@ -11,6 +11,7 @@ import { json, send } from "./api.js";
 import { diffList } from "./changes.js";
 import { dialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { stripDot } from "./format.js";
 import { warnBeforeUnload } from "./session.js";
 
 const MAX_ATTEMPTS = 3;
@@ -72,8 +73,9 @@ export function sendIf(fingerprint) {
  * `write` makes one request with the `send` that it is given. `changes` has the fields that the user has
  * changed. A route that replaces the whole object needs `{...current, ...changes}`.
  *
- * In a conflict, the user sees both versions and may insist. Otherwise this throws an error with the code
- * `conflict`, or `exists` if the object to create is already there.
+ * In a conflict, the user sees both versions and may insist. `seen` then takes the other version, so that an
+ * undo restores that. Otherwise this throws an error with the code `conflict`, or `exists` if the object to
+ * create is already there.
  *
  * @template Result
  * @param {Subject} subject
@@ -94,16 +96,12 @@ export async function save(subject, seen, edited, write) {
 /** @type {typeof save} */
 async function compareAndWrite(subject, seen, edited, write) {
   const changes = edited ? changedFields(seen, edited) : {};
-  let accepted = seen;
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
     const fingerprint = await fingerprintOf(subject.kind, subject.name);
     const current = (await subject.read()) ?? null;
     if (!seen && current) throw Object.assign(conflictError("this name is already in use"), { code: "exists" });
     if (seen && edited && !current) throw conflictError("someone else has deleted this");
-    if (accepted && current) {
-      await confirmConflicts(subject, accepted, current, edited && changes);
-      accepted = current;
-    }
+    if (seen && current) await confirmConflicts(subject, seen, current, edited && changes);
     try {
       return await write(sendIf(fingerprint), changes, current);
     } catch (error) {
@@ -120,7 +118,7 @@ async function compareAndWrite(subject, seen, edited, write) {
  * @param {Fields} current
  * @param {Fields | null} changes
  */
-async function confirmConflicts({ labels = {} }, seen, current, changes) {
+async function confirmConflicts({ kind, name: objectName, labels = {} }, seen, current, changes) {
   const fields = Object.keys(changes ?? seen).filter(
     (name) => !isSame(current[name], seen[name]) && !(changes && isSame(current[name], changes[name])),
   );
@@ -138,8 +136,11 @@ async function confirmConflicts({ labels = {} }, seen, current, changes) {
     changes && section("What saving yours would change", current, changes),
   ];
   const options = { action: changes ? "Overwrite" : "Delete anyway", cancel: "Back", danger: true };
-  if (!(await dialog("Conflict: someone else has changed this", content, options)))
-    throw conflictError("someone else has changed this, so nothing was saved");
+  // The user may be on another page by now.
+  const problem = `someone else has changed ${kind === "config" ? "these settings" : stripDot(objectName)}`;
+  if (!(await dialog(`Conflict: ${problem}`, content, options)))
+    throw conflictError(`${problem}, so nothing was saved`);
+  for (const name of fields) seen[name] = current[name];
 }
 
 /**

@@ -760,15 +760,51 @@ def test_double_click_acts_once(page, ui_node):
 
 
 @pytest.mark.parametrize("page_width", [WIDE])
-def test_hidden_tab_catches_up(page, ui_node):
-    script = """hidden => {
-        Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
-        document.dispatchEvent(new Event("visibilitychange"));
-    }"""
-    page.evaluate(script, True)
-    zone(ui_node, "meanwhile.example")
-    page.evaluate(script, False)
-    shows(page, "meanwhile.example")
+def test_second_click_on_a_link_misses_the_next_page(page):
+    page.get_by_role("link", name="Services").click()
+    button(page, "Register a service").hover()
+    page.mouse.down(click_count=2)
+    page.mouse.up(click_count=2)
+    assert page.get_by_role("dialog").count() == 0
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_undo_restores_the_version_that_was_deleted_anyway(page, ui_node):
+    api(ui_node, "PUT", "/v1/views/restored", {"networks": ["10.5.0.0/16"]})
+    visit(page, "zones/views")
+    button(page, "Delete restored").click()
+    api(ui_node, "PATCH", "/v1/views/restored", {"networks": ["10.6.0.0/16"]})
+    in_dialog(page, "Delete view").click()
+    shows(page, "Conflict: someone else has changed restored")
+    in_dialog(page, "Delete anyway").click()
+    button(page, "Undo").click()
+    shows(page, "Restored the view")
+    assert api(ui_node, "GET", "/v1/views/restored")["networks"] == ["10.6.0.0/16"]
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_dismissed_dialog_reports_the_end_of_its_work(page, ui_node):
+    def leave(route):
+        visit(page, "services")
+        shows(page, "already in progress")
+        route.continue_()
+
+    open_signed_zone(page, ui_node, "dismissed.example")
+    button(page, "Switch to NSEC3").click()
+    page.route(re.compile("if_unchanged"), leave)
+    in_dialog(page, "Use NSEC3").click()
+    shows(page, "“Use NSEC3” has finished")
+
+
+@pytest.mark.parametrize("page_width", [WIDE])
+def test_refresh_keeps_the_focus_on_a_link(page, ui_node):
+    focused, added = (letter * 51 + "y" for letter in "bn")
+    api(ui_node, "PUT", f"/v1/packets/denied/{focused}", b"first")
+    visit(page, "packets")
+    page.get_by_role("link", name=focused).focus()
+    api(ui_node, "PUT", f"/v1/packets/denied/{added}", b"added later")
+    shows(page, "added later")
+    expect(page.get_by_role("link", name=focused)).to_be_focused()
 
 
 @pytest.mark.parametrize("page_width", [WIDE])

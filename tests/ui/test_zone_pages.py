@@ -359,6 +359,25 @@ def test_ds_record_of_an_origin(page, ui_node, registry):
     api(ui_node, "DELETE", f"/v1/zones/{origin}/dnssec?force=true")
 
 
+def test_kept_edit_of_a_setting_conflicts_with_a_later_change(page, ui_node, name):
+    zone(ui_node, name)
+    visit(page, f"zones/{name}/settings")
+    page.get_by_label("Default TTL").fill("60")
+    page.reload()
+    networks = page.get_by_label("Allow queries from")
+    networks.fill("10")
+    networks.clear()
+    api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"default_ttl_s": 77, "query_acl": [HOST]}})
+    expect(networks).to_have_value(re.compile(HOST))
+    page.reload()
+    button(page, "Save 1 change").click()
+    expect(page.get_by_label("Their change")).to_contain_text("77")
+    button(page, "Overwrite").click()
+    button(page, "Undo").click()
+    shows(page, "Undid 1 change")
+    assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["default_ttl_s"] == 77
+
+
 def test_settings_turn_on_address_rotation(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")

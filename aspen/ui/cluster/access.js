@@ -20,7 +20,7 @@ import { field, fieldError, input, select } from "../form.js";
 import { formatDateTime, stripDot } from "../format.js";
 import { conflictError, fingerprintOf, save, sendIf } from "../save.js";
 import { NODE_URL } from "../session.js";
-import { allZones } from "../zones/all.js";
+import { allZones, usesKey } from "../zones/all.js";
 import {
   describeResource,
   PERMISSION_LABELS,
@@ -75,24 +75,6 @@ function keySubject(name) {
   const read = async () => (await readKeys()).find((key) => key.name === name);
   const labels = { ...PERMISSION_LABELS, algorithm: "Algorithm", users: "Used by" };
   return { kind: "tsig-key", name, read, labels };
-}
-
-/** Return true if a self rule, such as "*.hosts.example A,AAAA", selects the key. */
-function selectsKey(rule, key) {
-  const [pattern] = rule.split(" ");
-  if (pattern.startsWith("*")) return key.endsWith(pattern.slice(1));
-  if (pattern.endsWith(".*")) return `${key}.`.startsWith(pattern.slice(0, -1));
-  return key === pattern;
-}
-
-/** Return true if the zone uses the key. In server and ACL entries, the key name follows a #. */
-function usesKey({ settings, secondary }, key) {
-  const selfRules = [...(settings.update_self ?? []), ...(settings.update_selfsub ?? [])];
-  if (selfRules.some((rule) => selectsKey(rule, key))) return true;
-  const servers = [...settings.notify, ...(secondary?.primaries ?? [])];
-  const entries = [...servers, ...settings.transfer_acl, ...settings.update_acl];
-  const suffixes = entries.map((entry) => entry.split("#")[1]?.toLowerCase() ?? "");
-  return [...settings.transfer_keys, ...settings.update_keys, ...suffixes].map(stripDot).includes(key);
 }
 
 function remove(subject, seen, path) {

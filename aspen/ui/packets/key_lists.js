@@ -122,7 +122,7 @@ export function keyList(name, selectedKey, signal, onPacketDeleted) {
   }
 
   /**
-   * Change a key's reason. Undefined means that the key isn't on the list.
+   * Change a key's reason, and resolve to the one that it had. Undefined means that the key isn't on the list.
    * @param {string} key
    * @param {string | undefined} seen
    * @param {string | undefined} edited
@@ -132,7 +132,8 @@ export function keyList(name, selectedKey, signal, onPacketDeleted) {
     const fields = (reason) => (reason === undefined ? null : { reason });
     const read = async () => fields((await json(route)).keys[key]);
     const subject = { kind: `${name}-key`, name: key, read, labels: { reason: "Reason" } };
-    await save(subject, fields(seen), fields(edited), async (sendIf, changes, current) => {
+    const before = fields(seen);
+    await save(subject, before, fields(edited), async (sendIf, changes, current) => {
       const options = { repeatable: true };
       if (edited === undefined) return current && sendIf("DELETE", `${route}/${key}`, undefined, options);
       return "reason" in changes && sendIf("PUT", `${route}/${key}`, edited, options);
@@ -140,6 +141,7 @@ export function keyList(name, selectedKey, signal, onPacketDeleted) {
       throw error.code === "exists" ? new Error(`This key is already ${name}`) : error;
     });
     await load();
+    return before?.reason;
   }
 
   /**
@@ -161,20 +163,21 @@ export function keyList(name, selectedKey, signal, onPacketDeleted) {
         labelledCheck("Also delete the current packet. This can’t be undone.", deletes),
     ];
     let savedKey = ""; // If the deletion fails, only that is tried again.
+    let original = seen;
     const run = async () => {
       const key = enteredKey(keyInput);
-      if (key !== savedKey) await change(key, seen, reason.value);
+      if (key !== savedKey) original = await change(key, seen, reason.value);
       savedKey = key;
       if (deletes.checked) await deletePacket(key).then(onPacketDeleted);
       // Removing an allowed key wouldn't open publishing again, so it is no undo.
-      const undo = name === "denied" || !isNew ? () => undoEdit(key, reason.value, seen) : undefined;
+      const undo = name === "denied" || !isNew ? () => undoEdit(key, reason.value, original) : undefined;
       notify(`${key.slice(0, 8)}… is ${name}.`, { undo });
     };
     const heading = isNew ? `${verb} ${knownKey ? "this" : "a"} key?` : "Edit the reason";
     await dialog(heading, content, { action: isNew ? verb : "Save", danger: isNew, run, signal });
   }
 
-  /** @type {(key: string, edited: string, original?: string) => Promise<void>} */
+  /** @type {(key: string, edited: string, original?: string) => Promise<unknown>} */
   const undoEdit = (key, edited, original) =>
     original === undefined ? remove(key, edited) : change(key, edited, original);
 
@@ -183,8 +186,8 @@ export function keyList(name, selectedKey, signal, onPacketDeleted) {
    * @param {string} reason
    */
   async function remove(key, reason) {
-    await change(key, reason, undefined);
-    notify(`${key.slice(0, 8)}… is no longer ${name}.`, { undo: () => change(key, undefined, reason) });
+    const removed = await change(key, reason, undefined);
+    notify(`${key.slice(0, 8)}… is no longer ${name}.`, { undo: () => change(key, undefined, removed) });
   }
 
   const add = !selectedKey && action(`${verb} a key…`, () => edit(""), { class: "small" });

@@ -34,7 +34,7 @@ const nameOf = ({ suffix, view }) => `${domainOf(suffix)} (${view || ALL_CLIENTS
 /**
  * Change the servers of a rule from `seen` to `edited`. Either is null if there is no rule. See `save`.
  * @param {{suffix: string, view: string}} rule
- * @param {string[] | null} seen
+ * @param {{servers: string[]} | null} seen
  * @param {string[] | null} edited
  */
 function saveRule({ suffix, view }, seen, edited) {
@@ -45,7 +45,7 @@ function saveRule({ suffix, view }, seen, edited) {
   };
   const name = view ? `${stripDot(suffix)}..${view}` : suffix;
   const subject = { kind: "forward", name, read, labels: { servers: "Servers" } };
-  return save(subject, seen && { servers: seen }, edited && { servers: edited }, (send, changes, current) => {
+  return save(subject, seen, edited && { servers: edited }, (send, changes, current) => {
     if (!edited) return send("DELETE", `${ROUTE}?${new URLSearchParams({ suffix, view })}`);
     const { servers } = { ...current, ...changes };
     return send("POST", ROUTE, { suffix, view, servers }, { repeatable: true });
@@ -120,7 +120,7 @@ export function mount(root, { signal }) {
       return stored;
     };
     const run = async () =>
-      rule ? [await saveRule(rule, rule.servers, splitList(servers.value))] : createRules();
+      rule ? [await saveRule(rule, { servers: rule.servers }, splitList(servers.value))] : createRules();
     const content = [
       !rule && field("Domain", domain, "The rule also covers all names under it. A network stands for its reverse zones."),
       !rule && field("View", clients, "Clients must also be in the nodes’ forward_for setting."),
@@ -139,11 +139,12 @@ export function mount(root, { signal }) {
   /** @param {Rule} rule */
   async function remove(rule) {
     const title = `Delete the rule for ${nameOf(rule)}?`;
-    const run = () => saveRule(rule, rule.servers, null);
+    const seen = { servers: rule.servers };
+    const run = () => saveRule(rule, seen, null);
     const effect = h("p", null, "Its names then go to the next closest zone or rule, or to the resolvers.");
     if (!(await dialog(title, effect, { action: "Delete rule", danger: true, run, signal }))) return;
     const undo = async () => {
-      await saveRule(rule, null, rule.servers);
+      await saveRule(rule, null, seen.servers);
       await finish(`Restored the rule for ${nameOf(rule)}.`);
     };
     await finish(`Deleted the rule for ${nameOf(rule)}.`, { undo });

@@ -9,7 +9,7 @@ import { stripDot } from "../format.js";
 import { live } from "../live.js";
 import { mayWrite } from "../rights.js";
 import { conflictError, save } from "../save.js";
-import { allZones } from "./all.js";
+import { allZones, usesKey } from "./all.js";
 import { addressType, memberAddresses, withoutPort, zoneFileName, zoneRoute } from "./hosts.js";
 import { withFindings } from "./wording.js";
 
@@ -169,12 +169,6 @@ async function add(zone, reload) {
   await reload();
   const text = "Added the secondary. Add an NS record for it so that resolvers query it.";
   notify(...withFindings(text, added.saved));
-}
-
-/** Return true if a zone's settings name a TSIG key, alone or as in `ADDRESS#KEY` and `KEY TYPES`. */
-function usesKey({ settings, secondary }, key) {
-  const entries = [...Object.values(settings).flat(), ...(secondary?.primaries ?? [])];
-  return entries.some((entry) => String(entry).split(/[# ]/).map(stripDot).includes(key));
 }
 
 /** Delete a key unless a zone still uses it, and return a sentence that says which happened. */

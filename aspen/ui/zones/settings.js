@@ -114,7 +114,7 @@ function editor(zone, reload, signal) {
   const draft = loadFormDraft(key);
   const controls = {};
   /** The settings as the user saw them. Those that the user isn't editing follow the zone. */
-  const settings = { ...zone.settings };
+  const settings = { ...zone.settings, ...draft.seen };
   const value = (name) => {
     const { value: text, valueAsNumber: number } = controls[name];
     if (RULE_LISTS.includes(name)) return splitRules(text);
@@ -127,7 +127,8 @@ function editor(zone, reload, signal) {
   const pick = (names, getValue) => Object.fromEntries(names.map((name) => [name, getValue(name)]));
   const draw = () => {
     const names = changed();
-    saveFormDraft(key, names.length ? pick(names, (name) => controls[name].value) : null);
+    const texts = pick(names, (name) => controls[name].value);
+    saveFormDraft(key, names.length ? { ...texts, seen: pick(names, (name) => settings[name]) } : null);
     const line = (sign, name, shown) => [sign, `${SETTINGS[name][0]}: ${displayValue(name, shown)}`];
     const lines = names.flatMap((name) => [line("-", name, settings[name]), line("+", name, value(name))]);
     const summary = pluralize(names.length, "change");
@@ -144,11 +145,16 @@ function editor(zone, reload, signal) {
       const label = SETTINGS[error.body?.field]?.[0];
       throw label ? new Error(`${label}: ${error.message}`) : error;
     });
+    const stored = pick(names, (name) => saved.settings[name]);
+    Object.assign(settings, stored);
     for (const name of names) controls[name].isTouched = toText(value(name)) !== toText(updates[name]);
     draw(); // Preserves anything typed while the save was pending.
     await reload();
-    const stored = pick(names, (name) => saved.settings[name]);
-    const undo = () => saveSettings(zone, stored, previous).then(reload);
+    const undo = async () => {
+      await saveSettings(zone, stored, previous);
+      await reload();
+      notify(`Undid ${pluralize(names.length, "change")}.`);
+    };
     notify(...withFindings(`Saved ${pluralize(names.length, "change")}.`, saved, { undo }));
   };
   const saveBar = new SaveBar({
@@ -171,7 +177,7 @@ function editor(zone, reload, signal) {
   });
   const followZone = () => {
     for (const [name, control] of Object.entries(controls)) {
-      if (control.isTouched || toText(settings[name]) === toText(zone.settings[name])) continue;
+      if (differs(name) || toText(settings[name]) === toText(zone.settings[name])) continue;
       settings[name] = zone.settings[name];
       control.value = toText(settings[name], name);
     }

@@ -138,12 +138,13 @@ export function mount(root, { signal }) {
       const advice = "First delete these zones, or change their views in the Settings tab:";
       return dialog(title, [h("p", null, advice), privateZoneLinks(view)], { signal });
     }
-    const run = () => saveView(view.name, listsOf(view), null);
+    const seen = listsOf(view);
+    const run = () => saveView(view.name, seen, null);
     const effect = h("p", null, "No zone has a variant for this view, so no answer changes.");
     const deleted = await dialog(title, effect, { action: "Delete view", danger: true, run, signal });
     if (!deleted) return;
     const undo = async () => {
-      await saveView(view.name, null, listsOf(view));
+      await saveView(view.name, null, seen);
       await finish(`Restored the view ${view.name}.`);
     };
     await finish(`Deleted the view ${view.name}.`, { undo });
