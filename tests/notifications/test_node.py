@@ -162,7 +162,7 @@ async def test_node_says_that_apprise_hangs_or_is_missing(tmp_path, monkeypatch)
             assert "didn't finish" in (await client.notification_test("json")).failure
 
             monkeypatch.setattr("aspen.notifications.sender.find_spec", lambda _name: None)
-            assert "notifier_missing" in await problem_codes(node)
+            await eventually(partial(problem_codes, node), until=lambda codes: "notifier_missing" in codes)
             with pytest.raises(ClientError, match="the extra `notifications`"):
                 await client.notification_add(url)
 

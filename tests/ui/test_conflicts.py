@@ -777,7 +777,7 @@ def test_undo_restores_the_version_that_was_deleted_anyway(page, ui_node):
     in_dialog(page, "Delete view").click()
     shows(page, "Conflict: someone else has changed restored")
     in_dialog(page, "Delete anyway").click()
-    button(page, "Undo").click()
+    page.locator("#toast").get_by_role("button", name="Undo").click()
     shows(page, "Restored the view")
     assert api(ui_node, "GET", "/v1/views/restored")["networks"] == ["10.6.0.0/16"]
 

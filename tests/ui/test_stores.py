@@ -276,7 +276,7 @@ def test_tokens_and_tsig_keys_are_shown_once_and_withdrawn(page, ui_node, own):
     press(page, "Create", "won’t be shown again")
     bearer = {"Authorization": f"Bearer {page.locator('dialog code').inner_text()}"}
     told = ui_node.request("GET", "/v1/tokens/self", None, bearer).json
-    rights = [[f"zone:{own}.example"], ["queries", "keys:büro/"], ["_acme-challenge.* TXT"]]
+    rights = [[f"zone:{own}.example"], ["keys:büro/", "queries"], ["_acme-challenge.* TXT"]]
     assert [told["write"], told["read"], told["only"]] == rights
     press(page, "Done")
     press(page, f"Edit office-{own}")
