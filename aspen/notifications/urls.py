@@ -83,6 +83,11 @@ def load(url: str) -> tuple[Any, str | None]:
     return service, refusal
 
 
+def follows_all_redirects(url: str) -> bool:
+    """Return whether the URL has the option `redirect=yes`, in any spelling that Apprise accepts."""
+    return bool((url_to_dict(url) or {}).get("redirect"))  # type: ignore[no-untyped-call]
+
+
 def _configure(service: Any, options: Collection[str]) -> None:
     service.optional = False
     if "rto" not in options:

@@ -107,7 +107,7 @@ def main() -> None:
     job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
     if not os.environ.get("REQUESTS_CA_BUNDLE"):
         _trust_system_cas()
-    if "redirect=yes" not in job.url:
+    if not urls.follows_all_redirects(job.url):
         # After other redirects, `requests` asks for the new URL without the message, which seems to succeed.
         requests.models.REDIRECT_STATI = (307, 308)  # type: ignore[misc]
     with redirect_stdout(sys.stderr):

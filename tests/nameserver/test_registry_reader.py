@@ -90,8 +90,10 @@ async def test_change_is_noticed_without_its_history(site, reader, monkeypatch, 
 async def test_history_of_another_store_is_not_followed(source):
     """A repair replaces the store, and with it values, without a new revision."""
     position, _ = source.changed_keys(None, 10)
-    assert source.changed_keys(position, 10) == (position, [])
-    assert source.changed_keys(position._replace(environment=object()), 10) == (position, None)
+    assert source.changed_keys(position, 10)[1] == []
+    position.environment = object()
+    current, keys = source.changed_keys(position, 10)
+    assert (current.revision, keys) == (position.revision, None)
 
 
 async def test_full_cache_evicts_single_services(source, reader, monkeypatch):

@@ -73,7 +73,8 @@ def test_query_with_hyphens_reaches_the_webhook(webhook):
 async def test_redirect_that_loses_the_message_is_a_failure(webhook):
     webhook.status = 301
     assert "301" in (await Sender().run(Job(webhook.url, MESSAGE))).failure
-    assert (await Sender().run(Job(f"{webhook.url}?redirect=yes", MESSAGE))).failure is None
+    for word in ("yes", "True"):
+        assert (await Sender().run(Job(f"{webhook.url}?redirect={word}", MESSAGE))).failure is None
     webhook.status = 308
     assert (await Sender().run(Job(webhook.url, MESSAGE))).failure is None
     assert len(webhook.messages) == 1

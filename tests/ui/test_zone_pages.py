@@ -146,7 +146,13 @@ def test_unsigned_zone_with_a_leftover_ds_is_bogus(page, ui_node, registry, name
     expect(page.get_by_text("unsigned, and bogus")).to_have_count(0)
     registry.records[f"{name}.", "DS"] = [f"12345 13 2 {'ab' * 32}"]
     api(ui_node, "POST", f"/v1/zones/{name}/dnssec", {"step": "check-parent"})
+    return_to_tab = "document.dispatchEvent(new Event('visibilitychange'))"
+    page.evaluate(return_to_tab)
     shows(page, "unsigned, and bogus")  # The header follows someone else's check.
+    page.route(re.compile("/dnssec$"), lambda route: route.fulfill(status=409, json={"error": "busy"}))
+    page.evaluate(return_to_tab)
+    shows(page, "This may be outdated")
+    shows(page, "unsigned, and bogus")
 
 
 def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry, name):

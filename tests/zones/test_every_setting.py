@@ -52,7 +52,11 @@ def dashboard_settings() -> set[str]:
     source = "".join(file.read_text("utf-8") for file in folder.rglob("*.js"))
     (form,) = re.findall(r"^const SETTINGS = \{(.*?)^\};", source, re.DOTALL | re.MULTILINE)
     fields = re.findall(r"^  (\w+):", form, re.MULTILINE)
-    return {*fields, *re.findall(r"updateSettings\(zone, \{ (\w+)", source)}
+    from_menus = re.findall(r"saveSettings\(zone, \{ (\w+)", source)
+    from_secondaries = re.findall(
+        r"return \{ (\w+): .*\bcurrent\b", (folder / "secondaries.js").read_text("utf-8")
+    )
+    return {*fields, *from_menus, *from_secondaries}
 
 
 @pytest.mark.usefixtures("empty_folder_and_environment")

@@ -23,7 +23,7 @@ const LISTS = {
     verb: "Allow",
     kind: "well",
     status: "This key is on the allow list.",
-    rule: "While any key is allowed, other keys can publish only with a relay token.",
+    rule: "Other keys need a relay token to publish, unless this list is empty and pkarr.open_publishing is on.",
     effect:
       "Other keys can then publish only with a relay token. This turns pkarr.open_publishing off, so that " +
       "stays so even if the list becomes empty.",

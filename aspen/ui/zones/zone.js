@@ -35,7 +35,7 @@ import { asciiAside, openUpdatesBadge } from "./wording.js";
 const TABS = { "": "Records", history: "History", signing: "DNSSEC", settings: "Settings" };
 /** A variant shares the keys and settings of its zone. */
 const VARIANT_TABS = { "": TABS[""], history: TABS.history };
-const DNSSEC_REFRESH_MS = 4_000;
+const DNSSEC_REFRESH_MS = 60_000; // For each status, the node reads all signatures.
 const REGISTRAR_STATUS = {
   join: "DS not yet published",
   submit: "new DS not yet published",
@@ -130,11 +130,11 @@ export async function mount(root, { signal: pageSignal, go, rest, query }) {
       [zone, viewNames] = await Promise.all([read(), listViewNames(signal)]);
       tabs.hidden = false;
       drawHead();
-      // If this request fails, the header just shows "signed" or "unsigned".
+      // If this request fails, the header keeps the last status, or just shows "signed" or "unsigned".
       if (!view)
         keepCurrent(state, {
           what: "the DNSSEC status",
-          read: () => json(`${path}/dnssec`, { signal }).catch(() => null),
+          read: () => json(`${path}/dnssec`, { signal }).catch(() => status),
           draw: (response) => {
             status = response;
             drawHead();
