@@ -39,7 +39,7 @@ async def site(tmp_path):
 
 @pytest.fixture
 def source(site):
-    return CountingSource(site.store)
+    return LmdbKvSource(site.store)
 
 
 @pytest.fixture
@@ -51,7 +51,10 @@ def healthy_counts(reader: RegistryReader) -> list[int]:
     return [len(reader.instances(service).passing) for service in SERVICES]
 
 
-async def test_only_changed_services_are_read_again(site, source, reader):
+@pytest.mark.source
+async def test_only_changed_services_are_read_again(site):
+    source = CountingSource(site.store)
+    reader = RegistryReader(source, lambda: site.monotonic_s)
     assert healthy_counts(reader) == [1] * 20
     site.apply(registration(b"s0", instance=b"b"))
     site.apply(KvDelete((b"aspen/services/s1/a",)))
@@ -96,7 +99,7 @@ async def test_history_of_another_store_is_not_followed(source):
     assert (current.revision, keys) == (position.revision, None)
 
 
-async def test_full_cache_evicts_single_services(source, reader, monkeypatch):
+async def test_full_cache_evicts_single_services(reader, monkeypatch):
     monkeypatch.setattr(limits, "SERVICE_CACHE_BYTES", 25_000)
     first = [reader.instances(service) for service in SERVICES]
     assert reader.reply_bytes() == 12 * limits.SERVICE_REPLY_BYTES

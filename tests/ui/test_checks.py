@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from tests.support.cli.listeners import listening
 from tests.support.e2e.browser import WIDE, api, button, cells, link, look, rows, shows, token, visit, zone
@@ -67,8 +67,17 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     expect(page.get_by_label("Changes to the records")).to_contain_text("ALIAS")
     look(page, "check-review")
     assert records(ui_node, name) == {"A": [FIRST, SECOND]}
+    served_at_once = []
+
+    def query_after_the_write(route: Route) -> None:
+        response = route.fetch()
+        served_at_once.extend(texts(ui_node.dig(f"www.{name}.", "A"), "A"))
+        route.fulfill(response=response)
+
+    page.route(re.compile(r"/v1/zones/[^/]+/records$"), query_after_the_write, times=1)
     press(page, "Save")
     shows(page, "serving primary addresses")
+    assert sorted(served_at_once) == [FIRST, SECOND], "the name has addresses before the leader copies any"
 
     servers.stop(FIRST)
     expect(rows(page, "Recent changes").first).to_contain_text("refused")

@@ -109,11 +109,9 @@ async function changeRecords(zone, changes, apiPrefix = "/v1/") {
   }
 }
 
-/** Return a change that deletes the served records of an RRset, provided that they are all that it has. */
-function deleteExpected({ name, type, ttl, data, comments = [] }) {
-  // A deletion without data would delete the comments and disabled records too.
-  if (!data.length) return { op: "comment", name, type, comments, expected: { comments } };
-  return { op: "delete", name, type, data, expected: { ttl, data, comments } };
+/** Return a change that leaves an RRset as it is, and only requires that it is still as the user saw it. */
+function requireUnchanged({ name, type, ttl, data, comments = [] }) {
+  return { op: "comment", name, type, comments, expected: { ttl, data, comments } };
 }
 
 /**
@@ -169,8 +167,9 @@ export async function failOver(zone, name, rrsets, signal) {
     .replace(/^-|-$/g, "");
   const addresses = rrsets.flatMap(({ data }) => data);
   const form = new CheckForm({ addresses, check: `https://${host}/` }, suggestion);
+  // The addresses stay until the leader has copied the service's, so the name has some at all times.
   const aliasChange = ({ names, config }) => [
-    ...rrsets.map(deleteExpected),
+    ...rrsets.map(requireUnchanged),
     { op: "set", name, type: "ALIAS", ttl: config.ttl_s, data: [names[0]], expected: {} },
   ];
 
