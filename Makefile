@@ -8,12 +8,10 @@
 #   make test-gate       run what is too slow for CI, with fixed seeds and pinned dependencies (STAGES=… selects stages)
 #   make test-search     look for new faults, with a new seed and the newest dependencies (STAGES=…; SEED=… repeats a run)
 #   make test-nightly    run the gate and then the search
-#   make test-newest-python  run the tests of `make test` against the wheel, on conda-forge's newest Python
 #   make test-unprivileged   run the process tests as a user without privileges, with 1,024 open files (needs root)
 #   make test-containers run the image in private Docker and Kubernetes daemons, or in yours (KUBE_CONTEXT=… REPOSITORY=…)
 #   make lint            check formatting, lint rules, types and import layers
 #   make audit           look up the pinned dependencies in a database of known vulnerabilities
-#   make lowest          test a cluster with the lowest dependency versions that pyproject.toml allows (needs python3.11)
 #   make bench           benchmark the wheel against iroh-dns-server, Knot and etcd; SOURCE=1 uses the source instead
 #   make sim             run the Raft simulator (SEEDS=200 START=1)
 #   make mutants         mutation testing: check that the simulator or a test catches each broken condition in the Raft core
@@ -37,16 +35,15 @@
 SHELL := /bin/bash
 VENV := .venv
 BIN := $(VENV)/bin
-# Use the first Python that is recent enough and supports venv. The distribution's Python comes first, because other
-# builds often lack optimizations and are about 20% slower.
-PYTHON ?= $(shell for p in /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do \
-	$$p -c 'import sys, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo $$p; break; }; done)
+# Use the first Python that is recent enough and supports venv. Its real path also works for other users than this one.
+PYTHON ?= $(shell for p in python3.15 python3; do $$p 2>/dev/null -c \
+	'import ensurepip, os, sys; assert sys.version_info >= (3, 15); print(os.path.realpath(sys.executable))' && break; done)
 
 ARGS ?=
 
-.PHONY: run cluster test test-all test-installed wheel lint audit lowest docs pages manifest sim mutants
+.PHONY: run cluster test test-all test-installed wheel lint audit docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
-.PHONY: prepare install-prepared test-gate test-search test-nightly newest-python test-newest-python test-unprivileged
+.PHONY: prepare install-prepared test-gate test-search test-nightly test-unprivileged
 .DEFAULT_GOAL := run
 
 # ASPEN_DEV_MAKE tells `aspen dev` which target started it, so that its hints can suggest make commands.
@@ -61,12 +58,11 @@ cluster: $(VENV)/.installed
 # A separate virtual environment with the wheel, installed the way users install it. With PINNED=1, its dependencies
 # have the versions in constraints.txt instead of the newest ones.
 INSTALLED ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/aspen$(subst /,-,$(CURDIR))$(if $(PINNED),-pinned)
-WHEEL_BUILD := build
 WHEEL_SOURCES := $(shell find aspen -type f -not -path '*/__pycache__/*')
 
 # The stamp has the time at which the build began, so that a change during the build makes the wheel out of date.
 $(INSTALLED)/.installed: $(WHEEL_SOURCES) pyproject.toml constraints.txt scripts/compiled_modules.py scripts/install-wheel.sh
-	scripts/install-wheel.sh $(PYTHON) $(INSTALLED) $(WHEEL_BUILD)
+	scripts/install-wheel.sh $(PYTHON) $(INSTALLED)
 	@touch -r $(INSTALLED)/pyvenv.cfg $@
 
 wheel: $(INSTALLED)/.installed
@@ -75,27 +71,17 @@ wheel: $(INSTALLED)/.installed
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
-test test-installed test-newest-python test-unprivileged mutants lowest: export PYTHONDONTWRITEBYTECODE :=
+test test-installed test-unprivileged mutants: export PYTHONDONTWRITEBYTECODE :=
 test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not slow" $(ARGS)
 
-test-installed test-newest-python test-unprivileged: export PYTHONSAFEPATH := 1
-test-installed: wheel newest-python $(VENV)/.test-programs build/clients/.installed
+test-installed test-unprivileged: export PYTHONSAFEPATH := 1
+test-installed: wheel $(VENV)/.test-programs build/clients/.installed
 	$(INSTALLED)/bin/$(PYTEST) -m "not source" $(ARGS)
-
-NEWEST = $(realpath build/pythons/newest)
-
-newest-python:
-	@scripts/install-python.sh newest
-
-# This wheel has its own environment and compiler cache, so it can be built beside the usual one.
-test-newest-python: newest-python $(VENV)/.test-programs build/clients/.installed
-	$(MAKE) wheel PYTHON=$(NEWEST)/conda/bin/python INSTALLED=$(INSTALLED)-$(notdir $(NEWEST)) WHEEL_BUILD=$(NEWEST)
-	$(INSTALLED)-$(notdir $(NEWEST))/bin/$(PYTEST) -m "not slow and not source" $(ARGS)
 
 # That user can't write to the checkout, so everything is installed first.
 test-unprivileged: scripts/javascript/node_modules/.installed
-test-unprivileged: wheel newest-python $(VENV)/.test-programs build/clients/.installed
+test-unprivileged: wheel $(VENV)/.test-programs build/clients/.installed
 	$(INSTALLED)/bin/python tests/packaging/unprivileged.py \
 		$(INSTALLED)/bin/$(PYTEST) -p no:cacheprovider --strict-skips -m "slow and not root and not source" $(ARGS)
 
@@ -138,11 +124,6 @@ lint: $(VENV)/.installed-test scripts/javascript/node_modules/.installed
 
 audit: build/audit/.installed
 	build/audit/bin/python scripts/audit.py
-
-LOWEST := build/lowest
-lowest: $(LOWEST)/.installed
-	PYTHONPATH=. $(LOWEST)/bin/python -m pytest --override-ini addopts=--import-mode=importlib \
-		--override-ini filterwarnings=default --disable-warnings tests/telemetry/test_logs.py tests/tls/test_transports.py
 
 fmt: $(VENV)/.installed-test
 	$(BIN)/ruff format .
@@ -220,14 +201,9 @@ release:
 	@scripts/release.sh
 
 $(VENV)/bin/pip:
-	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.11 or newer with venv (on Debian: apt-get install python3-venv), or set PYTHON=…"; exit 1; }
+	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.15 or newer with venv. If it is not on the PATH, set PYTHON=…"; exit 1; }
 	@echo "Creating a virtual environment in $(VENV)."
-	@$(PYTHON) -m venv $(VENV) || { echo "On Debian: apt-get install python3-venv"; rm -rf $(VENV); exit 1; }
-
-$(LOWEST)/.installed: constraints-lowest.txt
-	python3.11 -m venv --clear $(LOWEST)
-	PIP_CONSTRAINT= $(LOWEST)/bin/pip install --quiet --no-compile --no-deps --only-binary :all: --requirement $<
-	@touch $@
+	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); exit 1; }
 
 INSTALL := scripts/install-packages.sh $(VENV)
 NEEDED := pyproject.toml constraints.txt scripts/install-packages.sh
@@ -259,7 +235,7 @@ build/audit/.installed: | $(VENV)/bin/pip
 	@touch $@
 
 scripts/javascript/node_modules/.installed: scripts/javascript/package.json
-	@command -v npm >/dev/null || { echo "Linting JavaScript needs Node.js (on Debian: apt-get install npm)."; exit 1; }
+	@command -v npm >/dev/null || { echo "Linting JavaScript needs Node.js 26 or newer, with npm."; exit 1; }
 	@echo "Installing ESLint and TypeScript."
 	@npm install --prefix scripts/javascript --loglevel error --no-audit --no-fund --no-package-lock --ignore-scripts
 	@touch $@

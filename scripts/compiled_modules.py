@@ -17,7 +17,7 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-BUILD_TOOLS = ["mypy>=2.4,<3", "setuptools>=65.5"]
+BUILD_TOOLS = ["mypy>=2.5,<3", "setuptools>=84"]
 TYPED_DEPENDENCIES = ("msgspec", "pynacl", "structlog")
 """Runtime dependencies that mypyc needs at build time, because compiled classes inherit from them."""
 

@@ -3,15 +3,15 @@
 # with the newest dependencies that pyproject.toml allows. constraints.txt pins only the build and test tools, unless
 # PINNED=1 is set.
 #
-#   install-wheel.sh PYTHON FOLDER [BUILD]    creates a virtual environment in FOLDER
+#   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
 #
-# The wheel goes to BUILD/wheel, and the compiler's cache to BUILD/compiled. BUILD is the checkout's `build` by default.
+# The wheel goes to build/wheel, and the compiler's cache to build/compiled.
 set -euo pipefail
 
 python=$1
 folder=$2
 cd "$(dirname "$0")/.."
-build=$(realpath --canonicalize-missing "${3:-build}")
+build=$PWD/build
 unset PIP_CONSTRAINT PIP_BUILD_CONSTRAINT HATCH_BUILD_NO_HOOKS
 export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FOLDER:-$build/compiled}
 
