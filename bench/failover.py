@@ -116,7 +116,7 @@ def _acknowledged_at(request: Request) -> float:
     while time.perf_counter() < deadline:
         try:
             request()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             time.sleep(RETRY_DELAY_S)
         else:
             return time.perf_counter()

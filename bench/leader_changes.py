@@ -47,7 +47,7 @@ class EtcdServers:
         def is_healthy() -> bool:
             try:
                 return http_request(member.client_port, "GET", "/health").status == 200
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 return False
 
         wait_until(is_healthy, f"etcd's member {member.name} is healthy", 60.0)

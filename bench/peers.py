@@ -53,7 +53,7 @@ class EtcdMember:
     def is_leader(self) -> bool:
         try:
             status = self.request("/v3/maintenance/status", {})
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return False
         return "leader" in status and status["leader"] == status["header"]["member_id"]
 
@@ -61,7 +61,7 @@ class EtcdMember:
         """Return True if the member knows the leader, which shows that it has rejoined the cluster."""
         try:
             return self.request("/v3/maintenance/status", {}).get("leader", "0") != "0"
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return False
 
 

@@ -55,7 +55,7 @@ async def fetch(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, targ
         while chunk := await reader.read(MIB):
             size += len(chunk)
             tail = (tail + chunk[-5:])[-5:]
-    except (ConnectionError, asyncio.IncompleteReadError):
+    except ConnectionError, asyncio.IncompleteReadError:
         return "failed"
     finally:
         writer.close()

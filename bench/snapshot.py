@@ -123,7 +123,7 @@ def logged_at(node: NodeProcess, event: str, start: int) -> float | None:
 def answers(node: NodeProcess, packet: Published) -> bool:
     try:
         return node.resolves(packet)
-    except (OSError, dns.exception.DNSException):
+    except OSError, dns.exception.DNSException:
         return False
 
 

@@ -122,7 +122,7 @@ class Prober:
         began_s = time.monotonic()
         try:
             correct = self.kinds[kind](node)
-        except (OSError, EOFError, http.client.HTTPException, dns.exception.DNSException):
+        except OSError, EOFError, http.client.HTTPException, dns.exception.DNSException:
             return math.inf
         took_s = time.monotonic() - began_s
         return took_s if correct and took_s <= PROBE_TIMEOUT_S else math.inf

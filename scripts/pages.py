@@ -615,7 +615,7 @@ SYNC_HIDDEN: Final = {
 BLOCKING_TYPES: Final = {
     r"AsyncIterator\[None\]": "AbstractContextManager[Event]",
     r"AsyncIterator\[(.+)\]": r"Stream[\1]",
-    r"AsyncGenerator\[(.+), None\]": r"Stream[\1]",
+    r"AsyncGenerator\[(.+)\]": r"Stream[\1]",
     r"KvCalls|NodeCalls \| ClusterCalls": "SyncClient",
     r"kv_types\.": "",
 }

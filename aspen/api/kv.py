@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -133,13 +133,13 @@ class WriteCommand:
         pairs: Pairs = ()
         deletes: Sequence[Text] = ()
 
-    Any: TypeAlias = (
+    type Any = (
         Set | SetMulti | Delete | DeleteMulti | DeletePrefix | CompareAndSwap | CompareAndDelete | Batch
     )
     """The union of all command types, for annotations."""
 
 
-AnyWrite: TypeAlias = WriteCommand.Any
+type AnyWrite = WriteCommand.Any
 
 
 def _to_raft_command(command: AnyWrite) -> KvPlainCommand:
@@ -169,10 +169,7 @@ def _to_raft_command(command: AnyWrite) -> KvPlainCommand:
     raise TypeError(f"expected a WriteCommand, not {type(command).__name__}")
 
 
-_TxnPart = TypeVar("_TxnPart", bound=Compare | TxnOp)
-
-
-def _encode_txn_parts(parts: Sequence[_TxnPart]) -> tuple[_TxnPart, ...]:
+def _encode_txn_parts[TxnPart: Compare | TxnOp](parts: Sequence[TxnPart]) -> tuple[TxnPart, ...]:
     """Convert the keys and values of a transaction's comparisons or operations to bytes."""
     encoded = []
     for part in parts:
@@ -181,9 +178,6 @@ def _encode_txn_parts(parts: Sequence[_TxnPart]) -> tuple[_TxnPart, ...]:
             fields["value"] = to_bytes(part.value, "a value")
         encoded.append(replace(part, **fields))
     return tuple(encoded)
-
-
-T = TypeVar("T")
 
 
 class KeyValueStore(Protocol):
@@ -397,7 +391,7 @@ class KvClient:
 
     # --- internals ----------------------------------------------------------------------------
 
-    async def _propose(
+    async def _propose[T](
         self, command: KvPlainCommand, result_type: type[T], idempotency_key: str | None = None
     ) -> T:
         """Propose a command and return its result. Errors are translated into `KeyValueStoreError`."""

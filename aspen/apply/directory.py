@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -63,9 +63,6 @@ _HANDWRITTEN: Final = {
     "$GENERATE lines": re.compile(rb"^\$GENERATE", re.IGNORECASE | re.MULTILINE),
     "comment lines": re.compile(rb"^;(?!aspen)", re.MULTILINE),
 }
-
-T = TypeVar("T", bound=msgspec.Struct)
-R = TypeVar("R")
 
 
 class SecretPlace(msgspec.Struct, frozen=True):
@@ -200,7 +197,9 @@ class Directory:
             each(**{key: values[key] for key in values if key in each.__struct_fields__}) for each in types
         ]
 
-    def _validate(self, path: KeyPath, value: T, normalize: Callable[[T], R], valid: T) -> R:
+    def _validate[T: msgspec.Struct, R](
+        self, path: KeyPath, value: T, normalize: Callable[[T], R], valid: T
+    ) -> R:
         """The validators don't name the field at fault. It is the one whose `valid` value ends the error."""
         try:
             return normalize(value)

@@ -9,7 +9,7 @@ import base64
 import time
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime
-from typing import Any, ClassVar, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -32,10 +32,8 @@ from aspen.operations.checks import CheckConfig
 from aspen.operations.registry import parse_service
 from aspen.zones.forwarding.admin import parse_rule
 
-T = TypeVar("T", bound=msgspec.Struct)
 
-
-class ObjectKind(ABC, Generic[T]):
+class ObjectKind[T: msgspec.Struct](ABC):
     section: ClassVar[str]
     """The table of the TOML file."""
     example: T
@@ -59,7 +57,7 @@ class ObjectKind(ABC, Generic[T]):
     async def delete(self, client: NodeCalls, name: str) -> object: ...
 
 
-class KindWithSecret(ObjectKind[T]):
+class KindWithSecret[T: msgspec.Struct](ObjectKind[T]):
     variable_prefix: ClassVar[str]
     needs_secret_to_change: ClassVar[bool]
 

@@ -7,7 +7,7 @@ selects only a variant gets the note about it as an entry of its own.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -21,7 +21,6 @@ from aspen.state.zones.commands import ZoneDelete, ZoneRestore
 from aspen.state.zones.history import HistoryTable, Kind
 from aspen.state.zones.tables import ZoneTables
 
-_Header = TypeVar("_Header", bound=EntryHeader)
 VARIANT: Final = "variant"
 """The topic of a note about a variant. Its name is the view, a space, and the number of records."""
 _MAX_DISTANCE: Final = VIEWS + 4
@@ -47,7 +46,7 @@ def zone_notes(store: TableStore, txn: Txn, change: ZoneChange) -> Iterator[Note
         yield Note(VARIANT, kind.value, f"{variant.view} {count}", command.apex)
 
 
-def as_variant_entry(entry: _Header) -> _Header:
+def as_variant_entry[Header: EntryHeader](entry: Header) -> Header:
     """Give the note about a variant its topic and view. Other entries are returned as they are."""
     if entry.topic != VARIANT:
         return entry

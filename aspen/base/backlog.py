@@ -18,7 +18,6 @@ import time
 from collections.abc import Awaitable, Callable, Container, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import structlog
 
@@ -28,7 +27,6 @@ from aspen.errors import AspenError, InvariantViolation
 
 log = structlog.get_logger("aspen.services.housekeeping")
 
-_Item = TypeVar("_Item", bound=Hashable)
 
 LogError = Callable[[str, str], object]
 """Logs the description of an item, and its error."""
@@ -59,14 +57,14 @@ class Due:
     retry_at_ms: int = 0
 
 
-class Backlog(Generic[_Item]):
+class Backlog[Item: Hashable]:
     def __init__(
         self,
         task: str,
-        describe: Callable[[_Item], str] = str,
+        describe: Callable[[Item], str] = str,
         clock: Callable[[], int] = monotonic_ms,
         *,
-        zone_of: Callable[[_Item], bytes] = lambda _: b"",
+        zone_of: Callable[[Item], bytes] = lambda _: b"",
         default_reason: str = "it makes no progress",
         log_error: LogError | None = None,
     ) -> None:
@@ -77,29 +75,29 @@ class Backlog(Generic[_Item]):
         self.task = task
         self.describe = describe
         self.clock = clock
-        self.due: dict[_Item, Due] = {}
+        self.due: dict[Item, Due] = {}
         self.zone_of = zone_of
         self.default_reason = default_reason
         self.finished_attempts = 0
         self._log_error = log_error
-        self._running: dict[_Item, asyncio.Task[None]] = {}
-        self._slow: set[_Item] = set()
+        self._running: dict[Item, asyncio.Task[None]] = {}
+        self._slow: set[Item] = set()
         """The running items that nobody waits for any more."""
         self._tasks = Tasks()
         self._has_finished_one = asyncio.Event()
 
     # --- what is due --------------------------------------------------------------------------
 
-    def mark_due(self, item: _Item) -> Due:
+    def mark_due(self, item: Item) -> Due:
         """Note that an item needs work. If it was due already, it keeps its age."""
         if item not in self.due:
             self.due[item] = Due(self.clock())
         return self.due[item]
 
-    def mark_done(self, item: _Item) -> None:
+    def mark_done(self, item: Item) -> None:
         self.due.pop(item, None)
 
-    def extend(self, item: _Item, extra_ms: int = 0) -> None:
+    def extend(self, item: Item, extra_ms: int = 0) -> None:
         """Note that an item's next step begins, which gets `extra_ms` more than the usual time.
 
         An item that has failed keeps its age, or each retry would hide the failure.
@@ -108,21 +106,21 @@ class Backlog(Generic[_Item]):
         if not due.error:
             due.since_ms = self.clock() + extra_ms
 
-    def keep_only(self, items: Container[_Item]) -> None:
+    def keep_only(self, items: Container[Item]) -> None:
         """Mark all other items as done."""
         self.due = {item: due for item, due in self.due.items() if item in items}
 
-    def overdue(self) -> dict[_Item, Due]:
+    def overdue(self) -> dict[Item, Due]:
         """Return the overdue items, in the order in which they became due."""
         latest_ms = self.clock() - limits.WORK_OVERDUE_MS
         return {item: due for item, due in self.due.items() if due.since_ms <= latest_ms}
 
-    def errors(self) -> dict[_Item, str]:
+    def errors(self) -> dict[Item, str]:
         return {item: due.error for item, due in self.due.items() if due.error}
 
     # --- attempts -----------------------------------------------------------------------------
 
-    def may_attempt(self, item: _Item) -> bool:
+    def may_attempt(self, item: Item) -> bool:
         """Return False while an attempt is running, and during the backoff after one has failed."""
         due = self.due.get(item)
         return item not in self._running and (due is None or due.retry_at_ms <= self.clock())
@@ -131,7 +129,7 @@ class Backlog(Generic[_Item]):
         """Return True if a task that last ran `idle_ms` ago should run again for an item that has failed."""
         return any(0 < due.backoff_ms <= idle_ms and self.may_attempt(item) for item, due in self.due.items())
 
-    def record_error(self, item: _Item, error: str) -> None:
+    def record_error(self, item: Item, error: str) -> None:
         due = self.mark_due(item)
         due.since_ms = min(due.since_ms, self.clock())
         due.error = error[: limits.WORK_REASON_CHARS]
@@ -139,7 +137,7 @@ class Backlog(Generic[_Item]):
         due.retry_at_ms = self.clock() + due.backoff_ms
 
     @contextmanager
-    def attempt(self, item: _Item) -> Iterator[None]:
+    def attempt(self, item: Item) -> Iterator[None]:
         """Record an exception as the item's error, and suppress it."""
         try:
             yield
@@ -158,15 +156,15 @@ class Backlog(Generic[_Item]):
                 "task_item_failed", duty=self.task, item=item, reason=reason, exc_info=not is_expected
             )
 
-    def start(self, item: _Item, work: Callable[[_Item], Awaitable[object]]) -> None:
+    def start(self, item: Item, work: Callable[[Item], Awaitable[object]]) -> None:
         """Attempt `work` in the background, unless an attempt for the item is running already."""
         if item not in self._running:
             self._running[item] = self._tasks.start(self._run(item, work), self.task)
 
     async def work_off(
         self,
-        items: Iterable[_Item],
-        work: Callable[[_Item], Awaitable[object]],
+        items: Iterable[Item],
+        work: Callable[[Item], Awaitable[object]],
         *,
         concurrency: int,
     ) -> None:
@@ -182,7 +180,7 @@ class Backlog(Generic[_Item]):
         await self._wait_for_quick_attempts()
 
     async def work_through(
-        self, items: Iterable[_Item], work: Callable[[_Item], Awaitable[object]], *, concurrency: int = 1
+        self, items: Iterable[Item], work: Callable[[Item], Awaitable[object]], *, concurrency: int = 1
     ) -> None:
         """Like `work_off`, but leave no item for the next call, not even during its backoff.
 
@@ -214,7 +212,7 @@ class Backlog(Generic[_Item]):
             return False
         return True
 
-    async def _run(self, item: _Item, work: Callable[[_Item], Awaitable[object]]) -> None:
+    async def _run(self, item: Item, work: Callable[[Item], Awaitable[object]]) -> None:
         try:
             with self.attempt(item):
                 await work(item)
@@ -222,13 +220,13 @@ class Backlog(Generic[_Item]):
             if self._running.get(item) is asyncio.current_task():  # `cancel` hasn't released it.
                 self._release(item)
 
-    def _release(self, item: _Item) -> None:
+    def _release(self, item: Item) -> None:
         del self._running[item]
         self._slow.discard(item)
         self.finished_attempts += 1
         self._has_finished_one.set()
 
-    def cancel(self, item: _Item) -> None:
+    def cancel(self, item: Item) -> None:
         """Cancel an item's attempt, and forget the item."""
         self.mark_done(item)
         if item in self._running:

@@ -15,17 +15,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar, Union, cast, overload
+from typing import Any, cast, overload
 
 from aspen.base.tasks import settle
 
-_T = TypeVar("_T")
-_U = TypeVar("_U")
-
-_OnError: TypeAlias = Callable[[Exception], None] | None
+type _OnError = Callable[[Exception], None] | None
 
 
-class Promise(Generic[_T]):
+class Promise[T]:
     """Like a future, but it can't be cancelled, and continues without waiting for the event loop."""
 
     def __init__(self) -> None:
@@ -70,7 +67,7 @@ class Promise(Generic[_T]):
         self._listener(outcome)
 
 
-Eventual: TypeAlias = Union[_T, Promise[_T], Coroutine[Any, Any, _T]]  # noqa: UP007
+type Eventual[T] = T | Promise[T] | Coroutine[Any, Any, T]
 
 
 def is_coroutine(value: object) -> bool:
@@ -79,31 +76,31 @@ def is_coroutine(value: object) -> bool:
 
 
 @overload
-def then(
-    eventual: Promise[_T] | Coroutine[Any, Any, _T],
-    step: Callable[[_T], Eventual[_U]],
+def then[T, U](
+    eventual: Promise[T] | Coroutine[Any, Any, T],
+    step: Callable[[T], Eventual[U]],
     on_error: _OnError = None,
-) -> Eventual[_U]: ...
+) -> Eventual[U]: ...
 @overload
-def then(
-    eventual: Eventual[_T], step: Callable[[_T], Eventual[_U]], on_error: _OnError = None
-) -> Eventual[_U]: ...
-def then(
-    eventual: Eventual[_T], step: Callable[[_T], Eventual[_U]], on_error: _OnError = None
-) -> Eventual[_U]:
+def then[T, U](
+    eventual: Eventual[T], step: Callable[[T], Eventual[U]], on_error: _OnError = None
+) -> Eventual[U]: ...
+def then[T, U](
+    eventual: Eventual[T], step: Callable[[T], Eventual[U]], on_error: _OnError = None
+) -> Eventual[U]:
     """Call `step` with the result as soon as there is one.
 
     If the wait for it fails, `on_error` is told instead. It must not raise, and the failure stands.
     """
     if isinstance(eventual, Promise):
         eventual.steps.append((step, on_error))
-        return cast("Promise[_U]", eventual)
+        return cast("Promise[U]", eventual)
     if is_coroutine(eventual):
         return _then_later(eventual, step, on_error)
-    return step(cast(_T, eventual))
+    return step(cast(T, eventual))
 
 
-async def _then_later(eventual: Eventual[_T], step: Callable[[_T], Eventual[_U]], on_error: _OnError) -> _U:
+async def _then_later[T, U](eventual: Eventual[T], step: Callable[[T], Eventual[U]], on_error: _OnError) -> U:
     try:
         result = await resolve(eventual)
     except Exception as error:
@@ -113,7 +110,7 @@ async def _then_later(eventual: Eventual[_T], step: Callable[[_T], Eventual[_U]]
     return await resolve(step(result))
 
 
-async def resolve(eventual: Eventual[_T]) -> _T:
+async def resolve[T](eventual: Eventual[T]) -> T:
     """Wait for the result."""
     value: Any = eventual
     while isinstance(value, Promise):
@@ -122,4 +119,4 @@ async def resolve(eventual: Eventual[_T]) -> _T:
         value = await future
         if isinstance(value, Exception):
             raise value
-    return cast(_T, await value if is_coroutine(value) else value)
+    return cast(T, await value if is_coroutine(value) else value)

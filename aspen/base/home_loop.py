@@ -11,10 +11,7 @@ import inspect
 import os
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from functools import wraps
-from typing import Any, Final, TypeVar
-
-_T = TypeVar("_T")
-_Class = TypeVar("_Class", bound=type)
+from typing import Any, Final
 
 _EXHAUSTED: Final = object()
 
@@ -26,7 +23,7 @@ class HomeLoop:
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
 
-    async def run(self, call: Callable[[], Coroutine[Any, Any, _T]]) -> _T:
+    async def run[T](self, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Await `call()` in this loop. Raises `RuntimeError` if the loop can't run it."""
         if os.getpid() != self._pid:
             raise RuntimeError("an embedded node can't be used in a forked process: use aspen.client there")
@@ -42,7 +39,7 @@ def home_loop_of(node: object) -> HomeLoop | None:
     return getattr(node, "_home_loop", None)
 
 
-def runs_in_home_loop(cls: _Class) -> _Class:
+def runs_in_home_loop[Class: type](cls: Class) -> Class:
     """Make the public asynchronous methods of a class run in the instance's `_home_loop`."""
     for name, method in list(vars(cls).items()):
         if name.startswith("_"):
@@ -54,22 +51,22 @@ def runs_in_home_loop(cls: _Class) -> _Class:
     return cls
 
 
-async def _run(owner: object, call: Callable[[], Coroutine[Any, Any, _T]]) -> _T:
+async def _run[T](owner: object, call: Callable[[], Coroutine[Any, Any, T]]) -> T:
     home_loop = home_loop_of(owner)
     return await (call() if home_loop is None else home_loop.run(call))
 
 
-def _wrap_call(method: Callable[..., Coroutine[Any, Any, _T]]) -> Callable[..., Coroutine[Any, Any, _T]]:
+def _wrap_call[T](method: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., Coroutine[Any, Any, T]]:
     @wraps(method)
-    async def call(self: object, *args: Any, **kwargs: Any) -> _T:
+    async def call(self: object, *args: Any, **kwargs: Any) -> T:
         return await _run(self, lambda: method(self, *args, **kwargs))
 
     return call
 
 
-def _wrap_generator(method: Callable[..., AsyncGenerator[_T]]) -> Callable[..., AsyncGenerator[_T]]:
+def _wrap_generator[T](method: Callable[..., AsyncGenerator[T]]) -> Callable[..., AsyncGenerator[T]]:
     @wraps(method)
-    async def iterate(self: object, *args: Any, **kwargs: Any) -> AsyncGenerator[_T]:
+    async def iterate(self: object, *args: Any, **kwargs: Any) -> AsyncGenerator[T]:
         items = method(self, *args, **kwargs)
 
         async def next_item() -> Any:

@@ -198,7 +198,7 @@ def packed_address(address: Any) -> bytes:
         return UNKNOWN_ADDRESS
     try:
         return _packed_host(str(address[0]))
-    except (ValueError, TypeError, IndexError):
+    except ValueError, TypeError, IndexError:
         return UNKNOWN_ADDRESS
 
 

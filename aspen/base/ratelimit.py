@@ -19,17 +19,14 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from math import ceil
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from aspen.limits import RATE_LIMIT_PEERS
 
 _V6_HOST_BITS: Final = 64
 
-T = TypeVar("T", bound=Hashable)
-V = TypeVar("V")
 
-
-class ConcurrencyLimiter(Generic[T]):
+class ConcurrencyLimiter[T: Hashable]:
     """A set of open resources, such as connections, with a total limit and a per-client limit.
 
     Clients are identified by the string from `client_key`. Pass None to bypass the per-client limit.
@@ -94,7 +91,7 @@ class ConcurrencyLimiter(Generic[T]):
                 del self._counts[client]
 
 
-def keep_latest(table: dict[T, V], key: T, value: V, max_size: int) -> None:
+def keep_latest[T: Hashable, V](table: dict[T, V], key: T, value: V, max_size: int) -> None:
     """Store an entry as the table's newest, and evict the oldest entries beyond `max_size`."""
     table.pop(key, None)
     table[key] = value
@@ -194,5 +191,5 @@ def client_key(socket_address: Any) -> str:
     """Return the rate-limiting key for a socket address. All non-IP addresses share one key."""
     try:
         return rate_limit_key(str(socket_address[0]))
-    except (ValueError, TypeError, IndexError):
+    except ValueError, TypeError, IndexError:
         return "unknown"

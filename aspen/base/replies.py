@@ -5,27 +5,24 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-_Reply = TypeVar("_Reply")
 
 
 def new_id() -> int:
     return secrets.randbits(63)
 
 
-class AwaitedReplies(Generic[_Reply]):
+class AwaitedReplies[Reply]:
     def __init__(self) -> None:
-        self._awaited: dict[tuple[int, int], asyncio.Future[_Reply]] = {}
+        self._awaited: dict[tuple[int, int], asyncio.Future[Reply]] = {}
         """The replies that haven't arrived yet, by node ID and request ID."""
 
-    async def ask(self, node_id: int, send: Callable[[int], bool], timeout_ms: int) -> _Reply | None:
+    async def ask(self, node_id: int, send: Callable[[int], bool], timeout_ms: int) -> Reply | None:
         """Return a member's reply, or None if there is none in time.
 
         `send` gets the ID for the request, and returns False if the member is known to be unreachable.
         """
         request_id = new_id()
-        awaited: asyncio.Future[_Reply] = asyncio.get_running_loop().create_future()
+        awaited: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         self._awaited[node_id, request_id] = awaited
         try:
             if not send(request_id):
@@ -37,7 +34,7 @@ class AwaitedReplies(Generic[_Reply]):
         finally:
             del self._awaited[node_id, request_id]
 
-    def deliver(self, node_id: int, request_id: int, reply: _Reply) -> None:
+    def deliver(self, node_id: int, request_id: int, reply: Reply) -> None:
         awaited = self._awaited.get((node_id, request_id))
         if awaited is not None and not awaited.done():
             awaited.set_result(reply)

@@ -26,7 +26,7 @@ def tcp_info(sock: socket.socket) -> TcpInfo | None:
         return TcpInfo(
             *_TCP_INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
         )
-    except (AttributeError, OSError, struct.error):
+    except AttributeError, OSError, struct.error:
         return None
 
 

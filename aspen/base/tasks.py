@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterable
 from contextlib import asynccontextmanager, suppress
 from itertools import islice
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from aspen.limits import (
@@ -21,8 +21,6 @@ from aspen.limits import (
     SHUTDOWN_POLL_MS,
 )
 
-_T = TypeVar("_T")
-
 
 class Tasks:
     """A group of background tasks.
@@ -33,7 +31,7 @@ class Tasks:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    def start(self, coroutine: Coroutine[Any, Any, _T], name: str | None = None) -> asyncio.Task[_T]:
+    def start[T](self, coroutine: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -58,7 +56,7 @@ def start_task(coroutine: Coroutine[Any, Any, None], name: str) -> Callable[[], 
     return tasks.stop
 
 
-def settle(future: asyncio.Future[_T], result: _T) -> None:
+def settle[T](future: asyncio.Future[T], result: T) -> None:
     """Set the result of a future, unless its task has been cancelled."""
     if not future.cancelled():
         future.set_result(result)
@@ -229,7 +227,7 @@ class Pace:
             self._worked_s = 0.0
             await self._sleep(min(times * worked_s, PACE_MAX_SLEEP_MS / 1_000))
 
-    async def batches(self, items: Iterable[_T], size: int) -> AsyncGenerator[list[_T], None]:
+    async def batches[T](self, items: Iterable[T], size: int) -> AsyncGenerator[list[T]]:
         """Yield `items` in batches of `size`. Fetching and processing a batch counts as one paced step."""
         iterator = iter(items)
         while True:

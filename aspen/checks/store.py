@@ -14,7 +14,7 @@ their caches. `CheckStore.manages` tells the key-value routes which keys to prot
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -33,8 +33,6 @@ from aspen.state.kv.reader import KvRange, LmdbKv, prefix_range
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones import aliases
-
-T = TypeVar("T")
 
 KEY_PREFIX: Final = b"aspen/checks/"
 _BALLOTS: Final = KEY_PREFIX + b"ballots/"
@@ -61,13 +59,13 @@ def decision_key(service: str) -> bytes:
     return _DECISIONS + service.encode()
 
 
-class Versioned(NamedTuple, Generic[T]):
+class Versioned[T](NamedTuple):
     value: T
     revision: int
     """The revision at which the key was last changed, or 0 if it doesn't exist."""
 
 
-class _DecodedKeys(Generic[T]):
+class _DecodedKeys[T]:
     """Reads JSON values, and decodes each revision of a key only once."""
 
     def __init__(self, kv: LmdbKv, kind: type[T]) -> None:

@@ -22,7 +22,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext,
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, TypeVar
+from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
 
 import typer
 
@@ -40,8 +40,6 @@ if TYPE_CHECKING:
     from aspen.client.idempotency import KeySequence
     from aspen.client.zones import NodeZones
 
-T = TypeVar("T")
-C = TypeVar("C", bound="NodeCalls")
 
 DEFAULT_ADDR = "http://127.0.0.1:8080"
 
@@ -201,7 +199,7 @@ class Nodes(Output):
         """The token to send. It defaults to the admin token of the installed node, if that is the target."""
         return self.explicit_token or Nodes.find_default_token(self.listed_addrs)
 
-    def call(self, action: Callable[[NodeCalls], Awaitable[T]], *, repeatable: bool = False) -> T:
+    def call[T](self, action: Callable[[NodeCalls], Awaitable[T]], *, repeatable: bool = False) -> T:
         """Run `action` with a blocking client for the first available node.
 
         The client blocks instead of suspending, so `action` runs without an event loop. A `repeatable` action
@@ -214,7 +212,7 @@ class Nodes(Output):
 
         return finish(self._with_failover(open_client, action, repeatable=repeatable))
 
-    def call_zones(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+    def call_zones[T](self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         """Like `call`, but pass the zone API to `action`."""
         return self.call(lambda client: action(self._zones(client)))
 
@@ -234,7 +232,7 @@ class Nodes(Output):
         nodes = [BlockingNodeClient(addr, token=self.token)._at(ip) for addr, ip in self.targets]
         return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
 
-    def call_async(self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
+    def call_async[T](self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
         import asyncio
 
@@ -244,7 +242,7 @@ class Nodes(Output):
             self._with_failover(lambda addr, ip: NodeClient(addr, token=self.token)._at(ip), action)
         )
 
-    def call_zones_async(self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
+    def call_zones_async[T](self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
         """Like `call_zones`, for an action that needs an event loop."""
         import asyncio
 
@@ -257,7 +255,7 @@ class Nodes(Output):
             )
         )
 
-    def call_kv_async(self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
+    def call_kv_async[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """Run `action` in an event loop, with an asynchronous client that fails over like `kv`."""
         import asyncio
 
@@ -272,7 +270,7 @@ class Nodes(Output):
 
         return asyncio.run(run())
 
-    async def _with_failover(
+    async def _with_failover[C: NodeCalls, T](
         self,
         open_client: Callable[[str, str | None], AbstractAsyncContextManager[C]],
         action: Callable[[C], Awaitable[T]],

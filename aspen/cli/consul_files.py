@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
@@ -34,7 +34,6 @@ from aspen.errors import InputError
 from aspen.operations.check_grammar import parse_check
 from aspen.operations.registry import ServiceInstance, parse_service, validate_instance
 
-T = TypeVar("T")
 _Count = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 # These are Consul's values.
@@ -110,7 +109,7 @@ class _Fields:
     def __contains__(self, name: str) -> bool:
         return _fold(name) in self._values
 
-    def get(self, name: str, kind: Any, default: T) -> T:
+    def get[T](self, name: str, kind: Any, default: T) -> T:
         self._read.add(_fold(name))
         if name not in self:
             return default

@@ -74,7 +74,7 @@ def iroh_dns_server(
 
     try:
         payloads = read_payloads(server.data_dir)
-    except (InputError, OSError):
+    except InputError, OSError:
         _move_only_zones(nodes, server, dry_run=dry_run)
         raise
     report = nodes.call_async(

@@ -10,7 +10,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import typer
 
@@ -20,7 +20,6 @@ from aspen.dns.text.lenient import NameQualifier as NameQualifier
 from aspen.dns.zones.variant_name import check_view_name, split_view
 from aspen.errors import ClientError, InputError
 
-_T = TypeVar("_T")
 _TTL: Final = re.compile(r"\d+(?:[wdhms]\d*)*", re.IGNORECASE | re.ASCII)
 """A TTL in seconds or with units, such as `300` or `1h30m`."""
 _TTL_MAX_S: Final = 2**32 - 1
@@ -30,7 +29,7 @@ def _note(text: str) -> None:
     print(text, file=sys.stderr)
 
 
-def _read_argument(rule: Callable[[str, lenient.Note], _T], text: str) -> _T:
+def _read_argument[T](rule: Callable[[str, lenient.Note], T], text: str) -> T:
     try:
         return rule(text, _note)
     except InputError as error:

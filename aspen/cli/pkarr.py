@@ -277,7 +277,7 @@ def _format_field(field: Field) -> str:
     seconds = int(field.value.split()[0]) // 1_000_000
     try:
         timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return field.value
     return f"{field.value} ({timestamp})"
 

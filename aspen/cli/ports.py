@@ -129,7 +129,7 @@ def listener_owners(host: str, port: int) -> set[int]:
     """Return the IDs of the users whose sockets could accept a TCP connection to this local address."""
     try:
         results = socket.getaddrinfo(host, port, type=_TCP)
-    except (OSError, UnicodeError):  # The host name is unknown or malformed.
+    except OSError, UnicodeError:  # The host name is unknown or malformed.
         return set()
     addresses = {ip_address(address[0]) for *_, address in results}
     return {

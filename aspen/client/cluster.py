@@ -95,7 +95,7 @@ class Client(ClusterCalls):
 
     async def kv_follow(
         self, prefix: str | bytes = b"", *, key: str | bytes | None = None
-    ) -> AsyncGenerator[KvUpdate, None]:
+    ) -> AsyncGenerator[KvUpdate]:
         """Yield the values under `prefix`, or of a single `key`: first as they are, then after each change.
 
         The first update arrives even if no key exists. A write that leaves all values as they were yields
@@ -116,7 +116,7 @@ class Client(ClusterCalls):
 
     async def _watch_once(
         self, prefix: str | bytes, key: bytes | None, start: int | None
-    ) -> AsyncGenerator[Changes, None]:
+    ) -> AsyncGenerator[Changes]:
         """Watch on one node. If it fails or stalls, switch to another and raise `ClientUnavailable`."""
         await self._wait_for_addresses(self._timeout_ms)
         node = self._nodes.current
@@ -136,7 +136,7 @@ class Client(ClusterCalls):
 
     async def kv_watch(
         self, prefix: str | bytes = b"", *, key: str | bytes | None = None, start: int | None = None
-    ) -> AsyncGenerator[Changes, None]:
+    ) -> AsyncGenerator[Changes]:
         """Yield every change under `prefix`, or to a single `key`, exactly once and in order.
 
         The watch starts at revision `start` or, if that is None, when the iteration begins. A `Changes`

@@ -85,7 +85,7 @@ class Connection:
         Thread(target=self._abort_at, args=(deadline, finished)).start()
         try:
             yield
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             if time.monotonic() < deadline.at_s:
                 raise
         finally:

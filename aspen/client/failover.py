@@ -20,7 +20,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from itertools import count
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from aspen import limits
 from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, NodeUrl, Query
@@ -29,8 +29,6 @@ from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import END_IF_STALLED, admin, kv
 from aspen.operations.idempotency import AUTOMATIC
-
-N = TypeVar("N", bound=NodeCalls)
 
 _PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
 _MAX_COUNTED_FAILURES: Final = 3
@@ -54,7 +52,7 @@ def starting_with(first: str, ips: Sequence[str]) -> list[str]:
     return sorted(ips, key=lambda ip: (ip != first, (":" in ip) != (":" in first)))
 
 
-class NodeChoice(Generic[N]):
+class NodeChoice[N: NodeCalls]:
     """The nodes of a client, and the choice of the one that receives the next request."""
 
     def __init__(self, listed: Sequence[N]) -> None:

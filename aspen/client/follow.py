@@ -71,7 +71,7 @@ class WatchReader:
         self._delivered: dict[bytes, int] = {}
         """With `initial`, a hash of the last put of each existing key. A later scan is compared with it."""
 
-    async def read(self) -> AsyncGenerator[Batch, None]:
+    async def read(self) -> AsyncGenerator[Batch]:
         """Yield batches until an error occurs. A batch may be empty."""
         if self._needs_scan:
             async for batch in self._scan():
@@ -81,7 +81,7 @@ class WatchReader:
                 self._advance_to(event.revision)
                 yield Batch(event.revision, event.changes)
 
-    async def read_through_outages(self, warn: Callable[[str], None]) -> AsyncGenerator[Batch, None]:
+    async def read_through_outages(self, warn: Callable[[str], None]) -> AsyncGenerator[Batch]:
         """Like `read`, but call `warn` once for each outage, and continue after it.
 
         Raises `ClientCompacted` only without `initial`.
@@ -110,7 +110,7 @@ class WatchReader:
             await asyncio.sleep(random.uniform(0.5, 1.0) * backoff_ms / 1_000)  # noqa: S311  jitter
             backoff_ms = min(2 * backoff_ms, limits.CLIENT_RETRY_MAX_MS)
 
-    def _watch(self) -> AsyncGenerator[Changes, None]:
+    def _watch(self) -> AsyncGenerator[Changes]:
         return self._client.kv_watch(self._prefix, key=self._key, start=self._start)
 
     def _position(self) -> str:
@@ -122,7 +122,7 @@ class WatchReader:
         if not self._waits_for_cluster:
             raise error
 
-    async def _scan(self) -> AsyncGenerator[Batch, None]:
+    async def _scan(self) -> AsyncGenerator[Batch]:
         """Yield a change for each key whose current state differs from what has been delivered."""
         page = await self._read_first_page()
         revision = page.revision
@@ -160,7 +160,7 @@ class WatchReader:
                 self._delivered[change.key] = hash(change)
 
 
-WatchOnce = Callable[[str | bytes, bytes | None, int | None], AsyncGenerator[Changes, None]]
+WatchOnce = Callable[[str | bytes, bytes | None, int | None], AsyncGenerator[Changes]]
 """Watches a prefix or a key from a revision, and raises `ClientUnavailable` instead of resuming."""
 
 
@@ -176,7 +176,7 @@ class Follower(WatchReader):
         super().__init__(client, prefix, key, initial=True)
         self._watch_once = watch
 
-    async def updates(self, warn: Callable[[str], None]) -> AsyncGenerator[KvUpdate, None]:
+    async def updates(self, warn: Callable[[str], None]) -> AsyncGenerator[KvUpdate]:
         values: dict[bytes, bytes] = {}
         pending: dict[bytes, Change] = {}  # A scan counts only once it is complete.
         is_first = True
@@ -191,7 +191,7 @@ class Follower(WatchReader):
                     is_first = False
                     yield KvUpdate(batch.revision, dict(values), changes)
 
-    def _watch(self) -> AsyncGenerator[Changes, None]:
+    def _watch(self) -> AsyncGenerator[Changes]:
         return self._watch_once(self._prefix, self._key, self._start)
 
     def _on_outage(self, error: ClientUnavailable) -> None:

@@ -15,14 +15,13 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from aspen import limits
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable
 from aspen.operations.idempotency import AUTOMATIC, KEY
 
-T = TypeVar("T")
-Send = Callable[[Mapping[str, str]], Awaitable[T]]
+type Send[T] = Callable[[Mapping[str, str]], Awaitable[T]]
 """Sends a write with additional headers."""
 
 _KEY_BYTES: Final = 16
@@ -49,7 +48,7 @@ class KeySequence:
         if isinstance(error, ClientOutcomeUnknown):
             self.unresolved = error
 
-    async def send(self, request: Send[T]) -> T:
+    async def send[T](self, request: Send[T]) -> T:
         """Send a write with the next key."""
         if self.unresolved is not None and not self._is_repeatable():
             self.unresolved.idempotency_key = None

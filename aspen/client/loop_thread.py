@@ -26,11 +26,9 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from aspen.limits import CLIENT_REQUEST_MS
-
-T = TypeVar("T")
 
 _RUNNING: Final[set[LoopThread]] = set()
 _GEVENT_WAIT_S: Final = 3_600
@@ -145,7 +143,7 @@ async def getaddrinfo(host: Any, port: Any, **options: int) -> Any:
     return await result
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A coroutine that was submitted to a `LoopThread`. Any thread may wait for it or cancel it."""
 
     _task: asyncio.Task[T]
@@ -218,7 +216,7 @@ class LoopThread:
     def is_closed(self) -> bool:
         return self._is_closed or sys.is_finalizing()
 
-    def submit(self, call: Coroutine[Any, Any, T], on_done: Callable[[], None] | None = None) -> Job[T]:
+    def submit[T](self, call: Coroutine[Any, Any, T], on_done: Callable[[], None] | None = None) -> Job[T]:
         """Start a coroutine. The loop calls `on_done` when it ends. Raises `Closed` after `close`."""
         try:
             self._check_may_block()

@@ -22,7 +22,6 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
-from typing import TypeVar
 
 from aspen.base.happy_eyeballs import connect
 from aspen.base.progress_deadline import ProgressDeadline
@@ -40,8 +39,6 @@ from aspen.client.connection import Connection, HTTPException, IncompleteRead, R
 from aspen.client.failover import ClusterCalls, addresses_in, starting_with
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_PROBE_MS
-
-T = TypeVar("T")
 
 
 class BlockingNodeClient(NodeCalls):
@@ -67,7 +64,7 @@ class BlockingNodeClient(NodeCalls):
         response = connection.response
         return response.status, content, response.headers.get("Aspen-Revision", "")
 
-    async def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes, None]:
+    async def parts(self, path: str, query: Query | None = None) -> AsyncGenerator[bytes]:
         full_path = await self._find_sub_path() + path
         idle_timeout_s = CLIENT_IDLE_TIMEOUT_MS / 1_000
         async with self._send("GET", full_path, query, idle_timeout_s=idle_timeout_s) as connection:
@@ -105,7 +102,7 @@ class BlockingNodeClient(NodeCalls):
                         await self._run(connection, partial(connection.send, target, all_headers, body))
                     await self._run(connection, connection.read_head)
                     yield connection
-            except (RemoteDisconnected, IncompleteRead):
+            except RemoteDisconnected, IncompleteRead:
                 raise no_response_error(self, method, ConnectionError("Server disconnected")) from None
             except (OSError, HTTPException) as error:
                 raise no_response_error(self, method, error) from None
@@ -128,7 +125,7 @@ class BlockingNodeClient(NodeCalls):
                 return
         await self._run(connection, partial(connection.send_chunk, b""))
 
-    async def _run(self, connection: Connection, step: Callable[[], T]) -> T:
+    async def _run[T](self, connection: Connection, step: Callable[[], T]) -> T:
         """Run a step that blocks on the connection."""
         return step()
 
@@ -136,7 +133,7 @@ class BlockingNodeClient(NodeCalls):
 class ThreadedNodeClient(BlockingNodeClient):
     """Runs in an event loop, and leaves the blocking to threads."""
 
-    async def _run(self, connection: Connection, step: Callable[[], T]) -> T:
+    async def _run[T](self, connection: Connection, step: Callable[[], T]) -> T:
         import asyncio
 
         running = asyncio.get_running_loop().run_in_executor(None, step)
@@ -174,7 +171,7 @@ def reachable_first(ips: list[str], port: int) -> list[str]:
         return ips
 
 
-def finish(call: Awaitable[T]) -> T:
+def finish[T](call: Awaitable[T]) -> T:
     """Run a coroutine to completion without an event loop, and return its result.
 
     The coroutine may await only the blocking clients of this module. Raises `RuntimeError` if it suspends.

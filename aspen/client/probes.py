@@ -201,9 +201,9 @@ class HttpProber:
                 status = await _exchange(transport, response, request)
                 if status >= _FIRST_ERROR_STATUS:
                     raise ProbeFailed(describe_status(status))
-            except (ConnectionRefusedError, ssl.SSLCertVerificationError):
+            except ConnectionRefusedError, ssl.SSLCertVerificationError:
                 raise
-            except (ProbeFailed, ssl.SSLError, ConnectionError):
+            except ProbeFailed, ssl.SSLError, ConnectionError:
                 connections.close()
                 opened = await self._open_http2(connections, origin, address) if may_need_http2 else None
                 if opened is None:
@@ -270,7 +270,7 @@ def _resolve_redirect(url: str, location_untrusted: bytes) -> str:
     try:
         target = urljoin(url, _escape(location_untrusted))
         _parse_origin(target)
-    except (ValueError, ProbeFailed):
+    except ValueError, ProbeFailed:
         raise ProbeFailed("the redirect doesn't lead to a valid HTTP or HTTPS URL") from None
     return target
 

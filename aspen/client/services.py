@@ -249,7 +249,7 @@ class Services:
                         standby=True,
                         timeout_ms=timeout_ms,
                     )
-                except (ClientUnavailable, ClientOutcomeUnknown):
+                except ClientUnavailable, ClientOutcomeUnknown:
                     # If the first attempt fails, report that. After that, keep retrying: the registration's
                     # TTL is long enough to outlast a leader election.
                     if is_first_attempt:
@@ -304,7 +304,7 @@ class Services:
             try:
                 async with asyncio.timeout(interval_s):
                     await self.instances(service)
-            except (ClientUnavailable, ClientOutcomeUnknown, TimeoutError):
+            except ClientUnavailable, ClientOutcomeUnknown, TimeoutError:
                 await asyncio.sleep(interval_s / _RETRIES_PER_RENEWAL)
             except ClientError:
                 return

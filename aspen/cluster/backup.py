@@ -69,7 +69,7 @@ class Backups:
         for transaction in list(self._transactions):
             transaction.close()
 
-    async def stream(self, require_current: bool, allow_damaged: bool = False) -> AsyncGenerator[bytes, None]:
+    async def stream(self, require_current: bool, allow_damaged: bool = False) -> AsyncGenerator[bytes]:
         """Yield a backup of the current state. Close the generator if you don't exhaust it.
 
         Raises `HttpError` if too many backups are running, or if the node has no state or is damaged.
@@ -115,7 +115,7 @@ class Backups:
         except StoreDamaged:
             self.aborted += 1
             raise HttpError(503, NotReady.code, self._damage.describe()) from None
-        except (GeneratorExit, StorageError):
+        except GeneratorExit, StorageError:
             self.aborted += 1
             raise
         finally:

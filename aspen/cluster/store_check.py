@@ -125,7 +125,7 @@ def salvage_after_failure(data_dir: Path, failure: Exception, uptime_s: float) -
         if (name := current_folder(data_dir)) is None:
             return False
         lock = DataDirectoryLock(data_dir)
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return False  # The node has failed for the same reason, and has reported it.
     try:
         with storage_errors(f"can't check the store in {data_dir}"):

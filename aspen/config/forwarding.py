@@ -48,7 +48,7 @@ def _resolver_error(resolver: tuple[str, int], listen: Sequence[tuple[str, int]]
         return "must be an IP address for forwarding, because looking up a name may lead to this node"
     try:
         socket.getaddrinfo(*resolver, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return "is not a usable IP address: check the interface after the %"
     address = unmapped_ip(host)
     if address.is_unspecified or address.is_multicast:

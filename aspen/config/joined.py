@@ -53,7 +53,7 @@ def read_joined(data_dir: Path) -> Joined | None:
     file = data_dir / JOINED_FILE
     try:
         return msgspec.convert(read_toml(file), Joined)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except PermissionError:
         raise ConfigError(describe_denied_access(file)) from None

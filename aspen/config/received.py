@@ -37,7 +37,7 @@ def read_received(data_dir: Path) -> Received:
     file = data_dir / RECEIVED_FILE
     try:
         return msgspec.json.decode(read_bounded(file, STATE_FILE_BYTES), type=Received)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return Received()
     except OSError as error:
         raise ConfigError(f"can't read {file}: {describe_os_error(error)}") from None

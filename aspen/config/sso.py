@@ -59,7 +59,7 @@ def _account_uid(account: str) -> int:
         return int(account)
     try:
         return pwd.getpwnam(account).pw_uid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ConfigError(f"sso.proxy_accounts: this machine has no account {short_repr(account)}") from None
 
 

@@ -16,7 +16,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from aspen.base.eventual import Promise
 from aspen.errors import NoLeader
@@ -26,11 +26,9 @@ from aspen.state.kv.commands import KvBatchResult
 from aspen.state.packets.commands import PacketsResult
 from aspen.telemetry.tracing import RequestClient, Trace
 
-_T = TypeVar("_T")
 
-
-class _Write(Generic[_T]):
-    def __init__(self, item: _T, trace: Trace) -> None:
+class _Write[T]:
+    def __init__(self, item: T, trace: Trace) -> None:
         self.item = item
         self.trace = trace
         self.result: Promise[Any] = Promise()
@@ -51,13 +49,13 @@ class _Clients:
         """The batcher has checked each client."""
 
 
-class Batcher(Generic[_T]):
+class Batcher[T]:
     """Batches the writes of one kind. Its queue needs no limit, as the server limits concurrent requests."""
 
     def __init__(
         self,
         proposer: Submitter,
-        combine: Callable[[list[_T]], Command],
+        combine: Callable[[list[T]], Command],
         *,
         max_writes: int,
         entry_wait_ms: int,
@@ -73,13 +71,13 @@ class Batcher(Generic[_T]):
         self._entry_wait_ms = entry_wait_ms
         self._enough_writes = enough_writes
         self._context = copy_context()  # What a batch starts must not belong to one of its requests.
-        self._waiting: list[_Write[_T]] = []
+        self._waiting: list[_Write[T]] = []
         self._hold_ms = 0
         self._has_entry_in_flight = False
         self._is_decision_due = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def add(self, item: _T, trace: Trace, *, hold_ms: int = 0) -> Promise[Any]:
+    def add(self, item: T, trace: Trace, *, hold_ms: int = 0) -> Promise[Any]:
         """Propose a valid item, and return its result. The batch may wait `hold_ms` for others to join it."""
         write = _Write(item, trace)
         self._waiting.append(write)
@@ -111,13 +109,13 @@ class Batcher(Generic[_T]):
         while self._waiting:
             self._propose(self._take(self._max_writes))
 
-    def _take(self, count: int) -> list[_Write[_T]]:
+    def _take(self, count: int) -> list[_Write[T]]:
         writes = self._waiting[:count]
         self._waiting = self._waiting[count:]
         return writes
 
-    def _propose(self, writes: list[_Write[_T]]) -> None:
-        shared: list[_Write[_T]] = []
+    def _propose(self, writes: list[_Write[T]]) -> None:
+        shared: list[_Write[T]] = []
         for write in writes:
             client = write.trace.client
             if len(writes) == 1 or write.trace.carried or (client is not None and client.is_gone()):
@@ -127,7 +125,7 @@ class Batcher(Generic[_T]):
         if shared:
             self._submit(shared)
 
-    def _submit(self, writes: list[_Write[_T]]) -> None:
+    def _submit(self, writes: list[_Write[T]]) -> None:
         self._has_entry_in_flight = True
         clients = _Clients()
         trace = writes[0].trace if len(writes) == 1 else Trace("", False, time.monotonic(), client=clients)
@@ -140,7 +138,7 @@ class Batcher(Generic[_T]):
         clients.members = [write.trace.client for write in writes if write.trace.client is not None]
         result.listen(lambda outcome: self._finish(writes, trace, clients, outcome))
 
-    def _finish(self, writes: list[_Write[_T]], trace: Trace, clients: _Clients, outcome: object) -> None:
+    def _finish(self, writes: list[_Write[T]], trace: Trace, clients: _Clients, outcome: object) -> None:
         self._has_entry_in_flight = False
         is_dropped = clients.has_lost_one and isinstance(outcome, NoLeader)
         if is_dropped:

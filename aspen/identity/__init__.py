@@ -92,7 +92,7 @@ class Identity:
         """Create an identity from a seed written as 64 hexadecimal digits."""
         try:
             return cls.from_seed(bytes.fromhex(text.strip()))
-        except (ValueError, IdentityError):
+        except ValueError, IdentityError:
             raise IdentityError("a secret key must be 64 hexadecimal digits") from None
 
     @classmethod
@@ -145,7 +145,7 @@ def verify(endpoint_id: EndpointId, message: bytes, signature: bytes) -> bool:
     """Return True if `signature` is a valid Ed25519 signature of `message` by this key."""
     try:
         nacl.signing.VerifyKey(endpoint_id).verify(message, signature)
-    except (nacl.exceptions.CryptoError, ValueError, TypeError):
+    except nacl.exceptions.CryptoError, ValueError, TypeError:
         return False
     return True
 

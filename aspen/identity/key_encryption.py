@@ -47,5 +47,5 @@ def _aead(secret: ClusterSecret) -> nacl.secret.Aead:
 def _decrypt(secret: ClusterSecret, name: str, sealed: bytes) -> bytes | None:
     try:
         return _aead(secret).decrypt(sealed, aad=name.encode())
-    except (nacl.exceptions.CryptoError, nacl.exceptions.ValueError, nacl.exceptions.TypeError):
+    except nacl.exceptions.CryptoError, nacl.exceptions.ValueError, nacl.exceptions.TypeError:
         return None

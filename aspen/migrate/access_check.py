@@ -137,7 +137,7 @@ def _find_routes(server: Server) -> tuple[Server, list[str]]:
     """Return a server's IP address and port, and the addresses from which this machine can reach it."""
     try:
         *_, resolved = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM)[0]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return server, []
     host = str(resolved[0])
     address = (host, server[1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 import aiohttp
@@ -48,7 +48,6 @@ from aspen.migrate.core.signing import can_move_keys
 from aspen.migrate.core.zone_checks import check_zone
 from aspen.migrate.remote import RemoteServer, find_addresses, parse_address
 
-_T = TypeVar("_T")
 _SERVER_PATH: Final = "/api/v1/servers/localhost"
 _WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104  They are recognized, not bound.
 _UNSUPPORTED_SWITCHES: Final = {
@@ -86,7 +85,7 @@ class _Api:
         self._session = session
         self._base = str(base).rstrip("/").removesuffix(_SERVER_PATH).removesuffix("/api/v1")
 
-    async def get(self, kind: type[_T], *segments: str) -> _T:
+    async def get[T](self, kind: type[T], *segments: str) -> T:
         """Return a resource below the server's. Raises `NetworkError`, which never quotes the response."""
         path = "/".join((_SERVER_PATH, *(quote(segment, safe="=") for segment in segments)))
         try:
@@ -107,7 +106,7 @@ class _Api:
             raise NetworkError(
                 "powerdns_unreachable", f"{reason}: check `api` and `webserver-allow-from`"
             ) from None
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             raise NetworkError("powerdns_failed", f"GET {path} didn't return what PowerDNS does") from None
 
 

@@ -61,7 +61,7 @@ class Prober:
             return None
         try:
             key = self._keys[probe.key].to_key() if probe.key else None
-        except (KeyError, InputError):
+        except KeyError, InputError:
             return None
         message, _ = sign_request(_build_request(probe.request, apex, serial), key, time.time())
         try:

@@ -145,11 +145,11 @@ class RemoteServer:
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
                     return await TcpSession.open((self._target.host, self._target.port))
-            except (OSError, UnicodeError):
+            except OSError, UnicodeError:
                 self._unreachable = NetworkError(_UNREACHABLE, f"no server accepts TCP connections at {self}")
         raise self._unreachable
 
-    async def _query(self, rrsets: Iterable[RRsetKey], key: TsigKey | None) -> AsyncGenerator[Reply, None]:
+    async def _query(self, rrsets: Iterable[RRsetKey], key: TsigKey | None) -> AsyncGenerator[Reply]:
         """Send the queries over TCP, where they are neither truncated nor rate-limited."""
         session = await self._connect()
         try:
@@ -194,7 +194,7 @@ async def _lookup_addresses(host: str) -> list[str]:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return sorted({str(address[0]) for _, _, _, _, address in infos})
 

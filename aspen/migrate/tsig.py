@@ -60,7 +60,7 @@ class KeyMover:
             try:
                 reports.append(await self._move(key, used_elsewhere))
                 self._moved.add(name)
-            except (ClientUnavailable, ClientOutcomeUnknown):
+            except ClientUnavailable, ClientOutcomeUnknown:
                 raise
             except (ClientError, InputError) as error:
                 reports.append(KeyReport(name, "failed"))

@@ -89,7 +89,7 @@ class _PreviewedViews:
 def recording_failure(report: ViewReport | ForwardReport) -> Iterator[None]:
     try:
         yield
-    except (ClientUnavailable, ClientOutcomeUnknown):
+    except ClientUnavailable, ClientOutcomeUnknown:
         raise
     except (ClientError, InputError, ViewError) as error:
         report.result = "failed"

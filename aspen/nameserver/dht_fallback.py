@@ -16,15 +16,13 @@ from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from aspen.base.ratelimit import rate_limit_key
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
 from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
 from aspen.state.packets.overdue import Choice
-
-T = TypeVar("T")
 
 _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
 """The limit on attempts to answer one query. Every alias in a chain can lead to another unknown key."""
@@ -142,7 +140,7 @@ def uses_external_data() -> bool:
     return state is not None and state.used_external_data
 
 
-async def answer_with_lookups(
+async def answer_with_lookups[T](
     answer: Callable[[], Awaitable[T]], client: Any, wait_ms: int = DNS_DHT_WAIT_MS
 ) -> T:
     """Call `answer` and return its result, looking up the key and retrying whenever it raises `UnknownKey`.

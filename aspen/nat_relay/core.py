@@ -214,7 +214,7 @@ def decode_frame(data_untrusted: bytes) -> Frame:
                 raise RelayError("malformed", "the refusal frame is truncated")
             code = data_untrusted[_REFUSED_CODE_OFFSET:code_end].decode()
             return Refused(code, reason=data_untrusted[code_end:].decode("utf-8", "replace"))
-    except (struct.error, IndexError, ValueError):  # ValueError includes UnicodeDecodeError.
+    except struct.error, IndexError, ValueError:  # ValueError includes UnicodeDecodeError.
         raise RelayError("malformed", f"invalid frame of type {kind}") from None
     raise RelayError("malformed", f"unknown frame type {kind}")
 

@@ -30,7 +30,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from aioquic.buffer import Buffer
 from aioquic.quic import events, packet
@@ -203,10 +203,7 @@ class Connection(ABC):
             self._on_terminated(self.quic.close_event)
 
 
-C = TypeVar("C", bound=Connection)
-
-
-class Driver(ABC, Generic[C]):
+class Driver[C: Connection](ABC):
     """Runs all the QUIC connections of one UDP socket. Not thread-safe."""
 
     def __init__(
@@ -251,13 +248,13 @@ class Driver(ABC, Generic[C]):
     def _on_removed(self, connection: C) -> None:
         """Called when a connection has closed or has been dropped."""
 
-    def _on_opened(self, connection: C) -> None:
+    def _on_opened(self, connection: C) -> None:  # noqa: B027
         """Called when a connection's handshake is complete."""
 
-    def _dispatch(self, connection: C) -> None:
+    def _dispatch(self, connection: C) -> None:  # noqa: B027
         """Called after a connection has processed a batch of datagrams or a timer."""
 
-    def _on_closed(self, connection: C) -> None:
+    def _on_closed(self, connection: C) -> None:  # noqa: B027
         """Called after `_on_removed`, unless the connection was removed by calling `drop` directly."""
 
     def _make_room_for(self, address: SocketAddress) -> bool:

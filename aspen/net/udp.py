@@ -75,7 +75,7 @@ def look_up(address: Address, family: int, flags: int = 0) -> list[SocketAddress
     """Return all socket addresses of a host. This can block on DNS, so call it in a thread."""
     try:
         results = socket.getaddrinfo(*address, family=family, type=socket.SOCK_DGRAM, flags=flags)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return [address for _, _, _, _, address in results]
 

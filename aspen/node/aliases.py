@@ -83,7 +83,7 @@ class NodeAliases(Part):
         try:
             if self.reader.exist():
                 yield _check_aliases(self.reader.failures(), self.node.zones)
-        except (StorageError, lmdb.Error):
+        except StorageError, lmdb.Error:
             return  # The store is switching to a new LMDB environment.
 
     def metrics(self) -> Iterator[Metric]:

@@ -42,7 +42,7 @@ from aspen.zones.routes.search import ZoneSearch, all_readable_names, matches, m
 from aspen.zones.user_zone import UserRRset, json_bytes
 
 StopReason = Literal["hits", "time"]
-_Steps = Generator[None, None, None]
+_Steps = Generator[None]
 """A scan, which yields after each item so that other requests can be served."""
 
 _SOURCES: Final = {

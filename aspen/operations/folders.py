@@ -6,7 +6,7 @@ import json
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -74,10 +74,9 @@ class FolderChanged(msgspec.Struct, frozen=True):
     """If keys remain, repeat the request with this as `after`."""
 
 
-_Request = TypeVar("_Request", bound=FolderDelete)
-
-
-async def run_steps(request: _Request, step: Callable[[_Request], Awaitable[FolderChanged]]) -> FolderChanged:
+async def run_steps[Request: FolderDelete](
+    request: Request, step: Callable[[Request], Awaitable[FolderChanged]]
+) -> FolderChanged:
     """Repeat a copy or deletion until it has handled the whole folder, and return the totals."""
     changed = 0
     skipped = 0

@@ -22,7 +22,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -38,8 +38,6 @@ from aspen.limits import (
 )
 from aspen.operations.checks import CHECK_OWNER, STATE_BY_OUTPUT, AddressState
 from aspen.operations.kv_types import KvEntry
-
-T = TypeVar("T", bound="ServiceInstance")
 
 PREFIX: Final = b"aspen/services/"
 """The prefix of all keys in the registry."""
@@ -166,7 +164,7 @@ def is_label(text: str) -> bool:
     return len(text) <= DNS_LABEL_BYTES and _LABEL.fullmatch(text) is not None
 
 
-def validate_instance(instance: T) -> T:
+def validate_instance[T: ServiceInstance](instance: T) -> T:
     """Validate an instance and return it in canonical form. Raise `InputError` if it is invalid.
 
     Addresses and tags are normalized and deduplicated, and the health check's output is truncated.

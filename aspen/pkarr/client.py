@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 import aiohttp
 import structlog
@@ -35,7 +35,6 @@ from aspen.pkarr.dht_connection import DhtState
 
 log = structlog.get_logger("aspen.pkarr.publisher")
 
-T = TypeVar("T")
 
 DEFAULT_ORIGIN: Final = "dns.iroh.link"
 
@@ -286,7 +285,7 @@ class Resolver:
                 return ResolvedKey(packet=None, info=dns_info, source=dns.name, failures=tuple(failures))
         return ResolvedKey(packet=None, info=None, source="", failures=tuple(failures))
 
-    async def _query(
+    async def _query[T](
         self, name: str, find: Callable[[bytes], Awaitable[T | None]], key: bytes, failures: list[str]
     ) -> T | None:
         try:

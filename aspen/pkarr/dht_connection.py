@@ -176,7 +176,7 @@ class DhtConnection:
         loop = asyncio.get_running_loop()
         try:
             results = await loop.getaddrinfo(*name, family=socket.AF_INET, type=socket.SOCK_DGRAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return False
         self._bootstrap[name] = [(str(sockaddr[0]), int(sockaddr[1])) for *_, sockaddr in results]
         return True

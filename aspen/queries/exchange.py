@@ -13,7 +13,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -31,8 +31,6 @@ from aspen.queries.slots import Slots
 from aspen.queries.watches import Watch
 
 log = structlog.get_logger("aspen.queries")
-
-_T = TypeVar("_T", Summary, Batch)
 
 
 class Summarize(msgspec.Struct, frozen=True, tag="summarize"):
@@ -167,7 +165,7 @@ class Exchange:
         self._replies: AwaitedReplies[_Reply] = AwaitedReplies()
         self._recent_requests: deque[int] = deque(maxlen=limits.QUERY_RECENT_REQUESTS)
 
-    async def ask(self, node_id: int, question: Question, kind: type[_T]) -> _T | Absence:
+    async def ask[T: (Summary, Batch)](self, node_id: int, question: Question, kind: type[T]) -> T | Absence:
         reply = await self._replies.ask(
             node_id,
             lambda request_id: self._send(node_id, _Request(request_id, question)),

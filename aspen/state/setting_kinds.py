@@ -14,20 +14,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut, SettingsSwap, settings_digest
 
-T = TypeVar("T")
-
 Properties = Mapping[str, object]
 """The audit log shows each as `name: value`, with a line per item of a list. It omits empty text."""
 
 
-class Codec(NamedTuple, Generic[T]):
+class Codec[T](NamedTuple):
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
 
@@ -37,15 +35,15 @@ TEXT: Final = Codec[str](str.encode, lambda encoded: encoded.decode(errors="repl
 DECIMAL: Final = Codec[int](lambda number: b"%d" % number, int)
 
 
-def json_codec(value_type: type[T]) -> Codec[T]:
+def json_codec[T](value_type: type[T]) -> Codec[T]:
     return Codec(msgspec.json.encode, msgspec.json.Decoder(value_type).decode)
 
 
-def msgpack_codec(value_type: type[T]) -> Codec[T]:
+def msgpack_codec[T](value_type: type[T]) -> Codec[T]:
     return Codec(msgspec.msgpack.encode, msgspec.msgpack.Decoder(value_type).decode)
 
 
-class Description(NamedTuple, Generic[T]):
+class Description[T](NamedTuple):
     """How the audit log describes the values of a setting."""
 
     topic: str
@@ -58,7 +56,7 @@ class Description(NamedTuple, Generic[T]):
 
 
 @dataclass(frozen=True, eq=False)
-class Declaration(Generic[T]):
+class Declaration[T]:
     """What `Setting` and `SettingKind` have in common.
 
     `audit` and `is_bookkeeping` take effect once the declaration is listed in `aspen.node.audited_settings`.
@@ -85,7 +83,7 @@ class Declaration(Generic[T]):
             raise
 
 
-class Setting(Declaration[T]):
+class Setting[T](Declaration[T]):
     """A setting of which the cluster has only one. The prefix is its whole name."""
 
     @property
@@ -110,7 +108,7 @@ class Setting(Declaration[T]):
         return SettingsSwap(self.name, digest, ((self.name, self.codec.encode(value)),))
 
 
-class SettingKind(Declaration[T]):
+class SettingKind[T](Declaration[T]):
     """Settings that each hold one object. A name consists of the prefix and the object's *key*."""
 
     def name(self, key: str | int) -> str:

@@ -17,7 +17,7 @@ import heapq
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from aspen import limits
 
@@ -32,10 +32,7 @@ class Evictable(Protocol):
         ...
 
 
-C = TypeVar("C", bound=Evictable)
-
-
-class ConnectionPool(Generic[C]):
+class ConnectionPool[C: Evictable]:
     """Tracks the state of a server's connections.
 
     A connection is *new* until its first byte arrives, and then alternates between *active* and *idle*. Each

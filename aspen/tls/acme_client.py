@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from email.utils import parsedate_to_datetime
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import acme.client
 import acme.errors
@@ -34,7 +34,6 @@ from aspen.errors import CaUnavailable, CertificateError, RateLimited
 from aspen.limits import ACME_REASON_CHARS, ACME_REQUEST_MS, ACME_RETRY_AFTER_S
 from aspen.tls.certificates import general_name
 
-_T = TypeVar("_T")
 _BINDING_REQUIRED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
 _RATE_LIMITED: Final = "urn:ietf:params:acme:error:rateLimited"
 _CONNECTION_ERRORS: Final = (
@@ -248,7 +247,7 @@ def certificate_id(certificate: x509.Certificate) -> str | None:
     """
     try:
         issuer = certificate.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
-    except (x509.ExtensionNotFound, ValueError):
+    except x509.ExtensionNotFound, ValueError:
         return None
     if issuer.key_identifier is None:
         return None
@@ -257,7 +256,7 @@ def certificate_id(certificate: x509.Certificate) -> str | None:
     return f"{b64encode(issuer.key_identifier).decode()}.{b64encode(octets).decode()}"
 
 
-def _decode(response: requests.Response, struct_type: type[_T]) -> _T:
+def _decode[T](response: requests.Response, struct_type: type[T]) -> T:
     """Decode a JSON response. Raises `CertificateError` if it is invalid."""
     try:
         return msgspec.json.decode(response.content, type=struct_type)
@@ -292,7 +291,7 @@ def _retry_after_s(response: requests.Response) -> int:
     text = response.headers.get("Retry-After", "")
     try:
         after_s = int(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0
     return int(min(max(after_s, 0), ACME_RETRY_AFTER_S))
 

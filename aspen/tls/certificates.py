@@ -62,7 +62,7 @@ class Bundle(NamedTuple):
         try:
             chain = tuple(x509.load_pem_x509_certificates(chain_pem_untrusted))
             public_key = chain[0].public_key()
-        except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
             raise CertificateError("the certificate is not PEM, or damaged") from None
         if len(chain) > limits.TLS_CHAIN_CERTIFICATES:
             raise CertificateError(f"more than {limits.TLS_CHAIN_CERTIFICATES} certificates in the chain")
@@ -103,7 +103,7 @@ class Bundle(NamedTuple):
         """The DNS names and IP addresses that the certificate covers (RFC 5280 §4.2.1.6)."""
         try:
             alt_names = self.chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        except (x509.ExtensionNotFound, ValueError):
+        except x509.ExtensionNotFound, ValueError:
             return ()
         addresses = (str(address) for address in alt_names.get_values_for_type(x509.IPAddress))
         return (*alt_names.get_values_for_type(x509.DNSName), *addresses)

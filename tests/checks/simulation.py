@@ -50,7 +50,7 @@ CONFIG = CheckConfig(
 class Voter:
     """One run of a member, from its start to its crash."""
 
-    def __init__(self, world: "CheckSimulation", node_id: int) -> None:
+    def __init__(self, world: CheckSimulation, node_id: int) -> None:
         self.world = world
         self.member = member = world.cluster[node_id]
         self.store = CheckStore(LmdbSettings(member.replica), member.kv)

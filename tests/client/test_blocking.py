@@ -123,7 +123,7 @@ def test_nothing_returns_an_asyncio_object(client, session):
                     continue
                 try:
                     value = call(value, value, "call")
-                except (errors.AspenError, TypeError, AttributeError, RuntimeError):
+                except errors.AspenError, TypeError, AttributeError, RuntimeError:
                     continue  # The method has run, and rejected the arguments.
                 returned.add(name)
             assert not is_asynchronous(value), f"{type(wrapper).__name__}.{name}"

@@ -26,7 +26,7 @@ class Story:
         self.safe_until_ms = 0
         """The time until which the cluster has promised to keep the key."""
 
-    async def begin(self) -> "Story":
+    async def begin(self) -> Story:
         await self.cluster[1].control.bootstrap(self.cluster.founders())
         self.safe_until_ms = self.now_ms() + TTL_MS
         self.lease = (await KvClient(self.cluster[1]).write(WriteCommand.Set("k", "", ttl_ms=TTL_MS))).lease

@@ -413,7 +413,7 @@ def test_owners_round_trip(name):
 def packed_or_none(parse, text):
     try:
         return parse(text)
-    except (MasterFileError, ValueError):
+    except MasterFileError, ValueError:
         return None
 
 

@@ -44,7 +44,7 @@ def ask(node: FaultyNode, name: Name, *, tcp: bool = False) -> tuple[str, ...]:
             response = dns.query.tcp(query, **options)
         else:
             response, _ = dns.query.udp_with_fallback(query, **options)
-    except (OSError, EOFError, dns.exception.Timeout):
+    except OSError, EOFError, dns.exception.Timeout:
         return NO_RESPONSE
     return tuple(texts(response, "A")) or (dns.rcode.to_text(response.rcode()),)
 

@@ -166,7 +166,7 @@ class Response(NamedTuple):
     body: bytes
 
     @classmethod
-    def normalized(cls, status: int, fields: list[tuple[str, str]], body: bytes) -> "Response":
+    def normalized(cls, status: int, fields: list[tuple[str, str]], body: bytes) -> Response:
         """Build a response without its volatile parts. Only the first event of a stream is kept."""
         headers = []
         for name, value in fields:

@@ -227,7 +227,7 @@ def test_prometheus_finds_members_and_services(cluster, tmp_path, request):
             assert process.poll() is None, log_path.read_text()
             try:
                 targets = http_request(port, "GET", "/api/v1/targets").json["data"]["activeTargets"]
-            except (OSError, ValueError):  # Prometheus is still starting
+            except OSError, ValueError:  # Prometheus is still starting
                 return []
             return sorted((each["labels"]["job"], each["scrapeUrl"], each["health"]) for each in targets)
 

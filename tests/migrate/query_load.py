@@ -38,7 +38,7 @@ class QueryLoad(threading.Thread):
         self.counts: Counter[str] = Counter()
         self.failures: list[str] = []
 
-    def __enter__(self) -> "QueryLoad":
+    def __enter__(self) -> QueryLoad:
         self.start()
         return self
 

@@ -141,7 +141,7 @@ class Endpoints:
                 self._publish(source=str(ip_address("127.1.0.1") + number))
             except ssl.SSLCertVerificationError as error:
                 self.faults.append(str(error))
-            except (OSError, http.client.HTTPException, dns.exception.Timeout):
+            except OSError, http.client.HTTPException, dns.exception.Timeout:
                 continue  # This counts toward the gap.
 
     def _publish(self, source: str) -> None:

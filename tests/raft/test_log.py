@@ -83,7 +83,7 @@ def test_conflict_hint_skips_only_entries_that_cannot_match(log_terms, index, te
         for at in range(index, 0, -1):
             try:
                 found = log.term(at)
-            except (LogCompacted, LogUnavailable):
+            except LogCompacted, LogUnavailable:
                 return at, 0
             if found <= term:
                 return at, found

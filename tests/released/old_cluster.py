@@ -285,7 +285,7 @@ class OldCluster(Cluster):
             answer = node.request("POST", "/v1/kv/counter", b'{"delta": 1}')
         except ConnectionRefusedError:
             return
-        except (OSError, HTTPException):  # the node stopped before it responded
+        except OSError, HTTPException:  # the node stopped before it responded
             self._uncertain_increments += 1
             return
         self._increments += answer.status == 200

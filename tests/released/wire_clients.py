@@ -91,7 +91,7 @@ class Client:
             self._exchange(steps, fill, methods)
         except TimeoutError:
             self._responses.append(Response("no response", is_last=True))
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._responses.append(Response("closed", is_last=True))
         return self._responses
 

@@ -33,7 +33,7 @@ class Stored:
     has_cookie_secret: bool = False
 
     @classmethod
-    def read(cls, store: TableStore, node_id: int) -> "Stored":
+    def read(cls, store: TableStore, node_id: int) -> Stored:
         settings = LmdbSettings(store)
         with store.read() as txn:
             membership = AuditTable(store, txn).membership()

@@ -1,9 +1,6 @@
 """The sizes and seeds of generated tests, which the nightly tier changes (see tests/README.md)."""
 
 from dataclasses import dataclass
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -17,7 +14,7 @@ class Run:
 RUN = Run()
 
 
-def scaled(usual: T, *, nightly: T) -> T:
+def scaled[T](usual: T, *, nightly: T) -> T:
     """Choose a number of examples or rounds, or a list of cases."""
     return nightly if RUN.is_nightly else usual
 

@@ -8,9 +8,7 @@ import asyncio
 import inspect
 from collections.abc import Callable
 from time import monotonic, sleep  # the real clock, even while a test uses `turn_clock`
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 FASTEST_POLL_S = 0.005
 SLOWEST_POLL_S = 0.1
@@ -21,7 +19,9 @@ If the timer can be changed between the two steps, shorten it there instead.
 """
 
 
-def wait_until(condition: Callable[[], T], what: str = "", timeout_s: float = 30.0, poll_s: float = 0.0) -> T:
+def wait_until[T](
+    condition: Callable[[], T], what: str = "", timeout_s: float = 30.0, poll_s: float = 0.0
+) -> T:
     """Poll until `condition()` is true. `poll_s` sets a fixed interval."""
     start_s = monotonic()
     while not (value := condition()):
@@ -64,5 +64,5 @@ def _next_pause_s(start_s: float, timeout_s: float, what: str | Callable[[], Any
 def _source(condition: Callable[[], Any]) -> str:
     try:
         return inspect.getsource(condition).strip()
-    except (OSError, TypeError):  # a built-in method, or an object that describes itself
+    except OSError, TypeError:  # a built-in method, or an object that describes itself
         return str(condition)

@@ -84,7 +84,7 @@ def test_prometheus_fires_for_an_expired_zone_and_a_dead_forwarding_rule(tmp_pat
             dns.query.tcp(dns.message.make_query("dc.corp.test", "A"), HOST, 30, node.dns.address[1])
             try:
                 alerts = http_request(port, "GET", "/api/v1/alerts").json["data"]["alerts"]
-            except (OSError, ValueError):  # Prometheus is still starting.
+            except OSError, ValueError:  # Prometheus is still starting.
                 return False
             firing = {alert["labels"].get("code") for alert in alerts if alert["state"] == "firing"}
             return {"zone_expired", "forward_rule_down"} <= firing

@@ -112,7 +112,7 @@ class Leak(NamedTuple):
     client: str = OUTSIDE
     preparation: tuple[str, ...] = ()
 
-    def after(self, *lines: str) -> "Leak":
+    def after(self, *lines: str) -> Leak:
         return self._replace(preparation=(*self.preparation, *lines))
 
 

@@ -14,11 +14,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Generic, TypeVar
 
 from aspen import limits
-
-T = TypeVar("T")
 
 
 def last_quorum_contact_ms(
@@ -37,7 +34,7 @@ def last_quorum_contact_ms(
     return max(candidates, default=None)
 
 
-class ContactFilter(Generic[T]):
+class ContactFilter[T]:
     """Holds the results of probes until it is known whether they count."""
 
     def __init__(self, now_ms: int) -> None:

@@ -204,7 +204,7 @@ async def check_http(topic: str, url: str, setting: str) -> DoctorFinding:
         return problem(topic, f"{url} answers with status {status}", "contact its operator, or use another")
     try:
         skew_ms = int((time.time() - email.utils.parsedate_to_datetime(date).timestamp()) * 1000)
-    except (ValueError, TypeError, IndexError):
+    except ValueError, TypeError, IndexError:
         skew_ms = 0  # The Date header is missing or malformed.
     # Use gossip's tolerance: with a larger skew, other nodes would reject this node's announcements.
     if abs(skew_ms) > GOSSIP_MAX_SKEW_MS:

@@ -38,12 +38,12 @@ def json_to_bytes(item: dict[str, Any], name: str) -> bytes:
 def decode_base64(encoded: Any, name: str) -> bytes:
     try:
         return base64.b64decode(encoded, validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InputError(f"{name} is not base64: {truncate(repr(encoded))}") from None
 
 
 def encode_text(text: Any, name: str) -> bytes:
     try:
         return str.encode(text)
-    except (TypeError, UnicodeEncodeError):
+    except TypeError, UnicodeEncodeError:
         raise InputError(f"{name} is not text: {truncate(repr(text))}") from None

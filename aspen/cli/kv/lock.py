@@ -193,5 +193,5 @@ class LockHolder:
         try:
             async with asyncio.timeout_at(give_up_at):
                 await session.revoke()
-        except (ClientError, TimeoutError):
+        except ClientError, TimeoutError:
             warn(f"could not revoke lease {session.lease}, so the lock stays queued or held until it expires")

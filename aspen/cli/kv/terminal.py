@@ -46,7 +46,7 @@ def open_terminal() -> Terminal | None:
     """Return the controlling terminal, or None if there is none, as under cron or systemd."""
     try:
         return Terminal()
-    except (OSError, termios.error):
+    except OSError, termios.error:
         return None
 
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,8 +22,6 @@ from aspen.client.follow import Batch, WatchReader
 from aspen.client.services import Services
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.registry import ListedInstance, ServiceInstances, service_key
-
-T = TypeVar("T")
 
 
 class Event(NamedTuple):
@@ -51,7 +49,7 @@ class Watch:
         """Whether one revision tells how far the watch has got, so that --from can continue it."""
         return not self.services and len(self.prefixes) <= 1
 
-    async def events(self, *, for_command: bool) -> AsyncGenerator[Event, None]:
+    async def events(self, *, for_command: bool) -> AsyncGenerator[Event]:
         """Yield up to `count` events.
 
         A watch that prints fails if it can't reach the cluster at the start, because the address may be
@@ -87,7 +85,7 @@ class Watch:
 
     async def _open_keys(
         self, client: Client, stack: AsyncExitStack, *, for_command: bool
-    ) -> list[AsyncGenerator[Event, None]]:
+    ) -> list[AsyncGenerator[Event]]:
         """Return a source for the key, or for each prefix."""
         prefixes = _outermost(self.prefixes) if self.key is None else [b""]
         # A command that --from can't resume must get past a gap in the history. That takes a scan at the
@@ -116,15 +114,13 @@ def _outermost(prefixes: Sequence[bytes]) -> list[bytes]:
     return kept
 
 
-async def _key_events(batches: AsyncGenerator[Batch, None]) -> AsyncGenerator[Event, None]:
+async def _key_events(batches: AsyncGenerator[Batch]) -> AsyncGenerator[Event]:
     async for batch in batches:
         for change in batch.changes:
             yield Event(change, change.mod_revision if batch.is_scan else batch.revision, batch.is_scan)
 
 
-async def _service_events(
-    services: Services, name: str, *, waits_at_start: bool
-) -> AsyncGenerator[Event, None]:
+async def _service_events(services: Services, name: str, *, waits_at_start: bool) -> AsyncGenerator[Event]:
     """Yield the instances that aren't drained: first as they are, and then whenever they differ.
 
     Each response has the whole state. So this needs no history, and a slow consumer skips to the latest.
@@ -154,10 +150,10 @@ async def _service_events(
             yield Event(replace(response, instances=active), response.revision)
 
 
-class Reader(Generic[T]):
+class Reader[T]:
     """Lets its user stop waiting for a generator's next item. Cancelling the read would end the generator."""
 
-    def __init__(self, items: AsyncGenerator[T, None]) -> None:
+    def __init__(self, items: AsyncGenerator[T]) -> None:
         self._items = items
         self._reading: asyncio.Future[T | None] | None = None
 
@@ -184,7 +180,7 @@ class Reader(Generic[T]):
         await self._items.aclose()
 
 
-async def _interleave(sources: Sequence[AsyncGenerator[Event, None]]) -> AsyncGenerator[Event, None]:
+async def _interleave(sources: Sequence[AsyncGenerator[Event]]) -> AsyncGenerator[Event]:
     """Yield the events of all sources. They take turns, so that a busy one can't hold back the others."""
     async with AsyncExitStack() as stack:
         readers = [await stack.enter_async_context(aclosing(Reader(source))) for source in sources]
@@ -205,7 +201,7 @@ class Burst(NamedTuple):
     size: int
 
 
-async def bursts(events: AsyncGenerator[Event, None], quiet_s: float | None) -> AsyncGenerator[Burst, None]:
+async def bursts(events: AsyncGenerator[Event], quiet_s: float | None) -> AsyncGenerator[Burst]:
     """Merge events until none has arrived for `quiet_s`. If that is None, each event is its own burst."""
     async with aclosing(Reader(events)) as reader:
         while (first := await reader.take()) is not None:

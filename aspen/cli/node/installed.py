@@ -149,7 +149,7 @@ def _query_systemctl(unit: str) -> dict[str, list[str]]:
         result = subprocess.run(  # noqa: S603  constant command, no shell
             command, capture_output=True, text=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return {}
     return _parse_properties(result.stdout)
 

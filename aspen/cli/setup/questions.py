@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import typer
@@ -18,8 +18,6 @@ from aspen.config.sections import DnsServerConfig
 from aspen.discovery.core.join import Ticket
 from aspen.errors import InputError
 from aspen.net.local_addresses import is_local_address, machine_address, own_addresses
-
-T = TypeVar("T")
 
 _NO_ADDRESS: Final = "none"
 _LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")
@@ -116,7 +114,7 @@ class Questions:
             return ""
         return str(typer.prompt("The backup's cluster secret", hide_input=True, err=True)).strip()
 
-    def _ask(self, question: str, proposal: str, parse: Callable[[str], T]) -> T:
+    def _ask[T](self, question: str, proposal: str, parse: Callable[[str], T]) -> T:
         while self.is_interactive:
             try:
                 return parse(typer.prompt(question, default=proposal, err=True).strip())

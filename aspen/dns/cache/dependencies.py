@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.kv_zone import KvSource
@@ -19,8 +19,6 @@ from aspen.dns.answer.service_names import Instances, Registry
 from aspen.dns.answer.views import ViewSource
 from aspen.dns.zones.zone import Zones
 from aspen.limits import DNS_CHANGE_RING_SIZE
-
-T = TypeVar("T")
 
 KEY_PREFIX_BYTES: Final = 8
 """A changed packet is reported by this many leading bytes of its public key."""
@@ -188,7 +186,7 @@ class _TrackedKeyValue:
         self._reads = reads
         self._changes = changes
 
-    def _track(self, read: Callable[..., T], *arguments: bytes) -> T:
+    def _track[T](self, read: Callable[..., T], *arguments: bytes) -> T:
         result = read(*arguments)
         self._reads.setdefault((read, arguments), _OnKeyValue(read, arguments, result, self._changes.now))
         return result

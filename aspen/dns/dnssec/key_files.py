@@ -158,7 +158,7 @@ def _read_bind_private(text: str) -> tuple[bytes, int]:
         }
         public = rsa.RSAPublicNumbers(numbers.pop("e"), numbers.pop("n"))
         return _pkcs8(rsa.RSAPrivateNumbers(**numbers, public_numbers=public).private_key()), int(algorithm)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise InputError(f"not a private key of algorithm {algorithm}") from None
 
 

@@ -221,7 +221,7 @@ class ZoneVerifier:
             if flags & ZONE_KEY and not flags & _REVOKED:
                 try:
                     verify = _load_verifier(dnskey)
-                except (ValueError, IndexError):
+                except ValueError, IndexError:
                     return Fault(apex, DNSKEY, f"the key {key_tag(dnskey)} is not valid for its algorithm")
                 if verify is not None:
                     key = (dnskey[DNSKEY_ALGORITHM_OFFSET], key_tag(dnskey))

@@ -21,7 +21,7 @@ def read_mark(comment_untrusted: str) -> Mark | None:
     try:
         fields = msgspec.json.decode(text)
         mark = msgspec.convert(fields, Mark)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     if fields.keys() - {"disabled", "comments"}:
         mark.comments = text  # Keep what Aspen doesn't understand.

@@ -43,7 +43,7 @@ def lint_by_type(owner: bytes, rrtype: int, rdata: bytes) -> str:
     check = _CHECKS.get(rrtype)
     try:
         return check(owner, rdata) if check else ""
-    except (IndexError, ValueError):  # Older versions stored malformed data, which the zone check reports.
+    except IndexError, ValueError:  # Older versions stored malformed data, which the zone check reports.
         return ""
 
 

@@ -65,7 +65,7 @@ def type_number(text: str) -> int:
         return _GENERIC_ONLY_TYPES[name]
     try:
         number = int(dns.rdatatype.from_text(name))
-    except (ValueError, DNSException):
+    except ValueError, DNSException:
         if name in ALIASES:
             advice = " (create an ALIAS with `aspen record set`)"
             raise InputError(with_advice(f"unknown record type {text!r}", advice)) from None
@@ -131,7 +131,7 @@ def _parse_generic(words: Sequence[str]) -> bytes:
     try:
         octets = bytes.fromhex("".join(words[2:]))
         length = int(words[1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise InputError("generic data must be written as \\# length hex") from None
     if length != len(octets):
         raise InputError(f"\\# declares {length} octets, but {len(octets)} follow")

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from aspen import limits
 from aspen.dns.zones.zone import AliasRecord
 from aspen.errors import InputError
 
-T = TypeVar("T", bound=AliasRecord)
 
-
-def check_no_loop(owner: bytes, alias: T, follow: Callable[[T], T | None]) -> None:
+def check_no_loop[T: AliasRecord](owner: bytes, alias: T, follow: Callable[[T], T | None]) -> None:
     """`follow` returns the ALIAS at the target of another, if there is one. Raises `InputError`."""
     link = alias
     for _ in range(limits.ALIAS_LOOP_LINKS):

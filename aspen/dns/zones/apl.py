@@ -46,7 +46,7 @@ def _read_items(rdata: bytes) -> Iterator[tuple[str, bool]]:
             (significant,) = struct.unpack_from(f"{size}s", rdata, offset + _ITEM_HEADER.size)
             address = ip_address(significant + bytes(_ADDRESS_BYTES[family] - size))
             network = ip_network(f"{address}/{prefix_bits}", strict=False)
-        except (struct.error, KeyError, ValueError):
+        except struct.error, KeyError, ValueError:
             raise InputError("one of its entries is not an IP network") from None
         offset += _ITEM_HEADER.size + size
         yield str(network), bool(flagged_size & _NEGATED)

@@ -228,7 +228,7 @@ class DohRoutes:
     def _has_views(self) -> bool:
         try:
             return not self._answers.context.read_views().is_empty
-        except (StorageError, lmdb.Error):
+        except StorageError, lmdb.Error:
             return True  # The replica is unreadable, so there may be views.
 
     def _depends_on_client(self, reply: bytes) -> bool:
@@ -236,7 +236,7 @@ class DohRoutes:
         context = self._answers.context
         try:
             return self._has_views() or any(_is_restricted(context, name) for name in _names_in(reply))
-        except (StorageError, lmdb.Error):
+        except StorageError, lmdb.Error:
             return True
 
 

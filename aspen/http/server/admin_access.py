@@ -90,7 +90,7 @@ class AdminGuard:
         """Like `check`, for a request that needs no credentials. Return None if it has no valid ones."""
         try:
             return self.check(request, operation, logs_denial=False)
-        except (HttpError, NotReady, StorageError, lmdb.Error):
+        except HttpError, NotReady, StorageError, lmdb.Error:
             return None
 
     def check(self, request: Request, operation: Operation, *, logs_denial: bool = True) -> Caller:

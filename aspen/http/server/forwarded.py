@@ -133,7 +133,7 @@ def parse_address(text_untrusted: str) -> Address | None:
     try:
         # `inet_pton` is several times faster than the parser of `ipaddress`.
         ip = ip_address(inet_pton(AF_INET6 if ":" in text else AF_INET, text))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if isinstance(ip, IPv6Address) and ip.ipv4_mapped is not None:
         return ip.ipv4_mapped

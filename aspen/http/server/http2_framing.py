@@ -294,7 +294,7 @@ class Framer:
             fields = self._decoder.decode(b"".join(block.fragments))
         except hpack.OversizedHeaderListError:
             raise FramingError(ErrorCode.ENHANCE_YOUR_CALM) from None
-        except (hpack.HPACKError, IndexError):
+        except hpack.HPACKError, IndexError:
             raise FramingError(ErrorCode.COMPRESSION_ERROR) from None
         if stream_id > self._highest_id:
             self._open_stream(block)

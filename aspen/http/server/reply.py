@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from http import HTTPStatus
-from typing import Final, TypeAlias
+from typing import Final
 from wsgiref.handlers import format_date_time
 
 from aiohttp import web
@@ -69,7 +69,7 @@ class Reply:
         return response
 
 
-Response: TypeAlias = Reply | web.StreamResponse
+type Response = Reply | web.StreamResponse
 """What a request is answered with. Only an operation that `streams` may use aiohttp's kind."""
 
 

@@ -135,7 +135,7 @@ def header_date_s(request: Request, name: str) -> int | None:
     fields = parsedate(request.headers[name]) if name in request.headers else None
     try:
         return None if fields is None else int(datetime(*fields[:6]).replace(tzinfo=UTC).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import nullcontext
 from functools import partial
 from pkgutil import resolve_name
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
@@ -53,8 +53,6 @@ from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeChannel
 from aspen.telemetry.tracing import Trace
-
-_T = TypeVar("_T")
 
 _IDEMPOTENCY_KEY: Final = idempotency.KEY.name
 _IF_UNCHANGED: Final = IF_UNCHANGED.name
@@ -140,7 +138,7 @@ class Call:
         """The chunks of the request body, if the operation streams it."""
         self._presence: Presence | None = None
 
-    async def run(self, eventual: Eventual[_T]) -> _T:
+    async def run[T](self, eventual: Eventual[T]) -> T:
         """Run the request's coroutines in the current task, and attribute what they do to the caller.
 
         A public handler names the actor itself if it writes.
@@ -229,7 +227,7 @@ class Call:
             return Reply(status=status)
         return json_response(result, status=status, headers=self.headers)
 
-    def read_within_budget(self, read: Callable[[], tuple[_T, int]]) -> Eventual[_T]:
+    def read_within_budget[T](self, read: Callable[[], tuple[T, int]]) -> Eventual[T]:
         """Call `read`, which returns data and the size of the response for it, and reserve that size.
 
         A request must hold no data while it waits, so `read` is called again after a wait.

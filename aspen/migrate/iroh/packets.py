@@ -10,7 +10,6 @@ import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -32,8 +31,6 @@ from aspen.operations import pkarr
 from aspen.pkarr.core.packet import SignedPacket, order
 from aspen.pkarr.core.records import verify_packet
 from aspen.state.packets.table import unpublishes
-
-T = TypeVar("T")
 
 
 class PacketFailure(msgspec.Struct):
@@ -184,7 +181,7 @@ class PacketMover:
             return None
         return response.body
 
-    async def _with_retries(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """Wait for an election or a rate limit. It is safe to send a packet twice."""
         deadline_s = time.monotonic() + limits.MIGRATE_PACKET_MS / 1_000
         while True:

@@ -72,7 +72,7 @@ async def _move_origin(zones: NodeZones, dns: Dns, origin: str, *, exists: bool)
             report.add(*_missing(apex, wanted, present))
         else:
             await zones.import_zone(origin, chunks(), replace=False)
-    except (ClientUnavailable, ClientOutcomeUnknown):
+    except ClientUnavailable, ClientOutcomeUnknown:
         raise
     except AspenError as error:
         report.result = "failed"

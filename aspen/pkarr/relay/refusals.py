@@ -81,7 +81,7 @@ class Refusals:
             is_repeat = series is not None and series.public_key == public_key
             if is_repeat or not self._is_welcome(public_key, code):
                 return
-        except (PacketError, StorageError, lmdb.Error):  # The client must still get its own error.
+        except PacketError, StorageError, lmdb.Error:  # The client must still get its own error.
             return
         seconds = (*(series.seconds if series else ()), now_s)[-limits.PKARR_REFUSING_SECONDS :]
         shown = codes.PROXY_UNTRUSTED if cause == _PER_ADDRESS and self._is_from_proxy(put) else code

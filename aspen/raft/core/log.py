@@ -221,7 +221,7 @@ class RaftLog:
     def matches(self, index: int, term: int) -> bool:
         try:
             return self.term(index) == term
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return False
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
@@ -318,7 +318,7 @@ class RaftLog:
     def _term_or_zero(self, index: int) -> int:
         try:
             return self.term(index)
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return 0
 
     def restore(self, snapshot: Snapshot) -> None:

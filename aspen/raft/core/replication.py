@@ -115,13 +115,13 @@ def _maybe_send_append(
             previous_term = raft.log.term(progress.next - 1)
             entries: tuple[Entry, ...] = ()
             size = 0
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return _maybe_send_snapshot(raft, to, progress)
     else:
         if progress.next not in prepared:
             try:
                 prepared[progress.next] = _prepare(raft, progress.next)
-            except (LogCompacted, LogUnavailable):
+            except LogCompacted, LogUnavailable:
                 return _maybe_send_snapshot(raft, to, progress)
         previous_term, entries, size = prepared[progress.next]
         if not entries and not send_if_empty:

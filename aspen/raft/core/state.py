@@ -356,7 +356,7 @@ class RaftState:
         """
         try:
             return self.log.term(self.log.committed) == self.term
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return False
 
     def progress_defaults(self) -> ProgressDefaults:

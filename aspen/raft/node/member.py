@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Awaitable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from aspen.errors import NoLeader
 from aspen.raft.core.admission import ChangeRefusal, InitialMember, read_marker
@@ -19,8 +19,6 @@ from aspen.raft.core.ports import MARKER, Waiter
 from aspen.raft.core.rawnode import RawNode, Role
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Roster
 from aspen.telemetry.tracing import CURRENT, check_client
-
-_T = TypeVar("_T")
 
 
 class _TermBoundWaiter:
@@ -165,7 +163,7 @@ class ClusterMember:
         self.driver.read(confirmed)
         await self.wait_for(confirmed)
 
-    def wait_for(self, future: asyncio.Future[_T]) -> Awaitable[_T]:
+    def wait_for[T](self, future: asyncio.Future[T]) -> Awaitable[T]:
         """Wait for a future that an event in the cluster will resolve."""
         self._pass_time(future)
         return future

@@ -31,7 +31,7 @@ from contextlib import closing
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 
@@ -113,8 +113,6 @@ class Retention(NamedTuple):
 
 _STOP: Final = None
 """The queue item that makes the thread exit."""
-
-R = TypeVar("R")
 
 
 class _StoppedWhileFull(Exception):
@@ -309,7 +307,7 @@ class StoreWriter:
         has_work = self._has_work() or self._pending_install is not None
         return has_work or not self._stop_dequeued
 
-    def _retry_while_full(self, operation: Callable[[], R]) -> R:
+    def _retry_while_full[R](self, operation: Callable[[], R]) -> R:
         """Return the result of `operation`, retrying while the disk is full. Raises `_StoppedWhileFull`."""
         is_reported = False
         while True:

@@ -7,24 +7,20 @@ command that takes effect. It is deleted when the request is finished.
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import msgspec
 
 from aspen.state.idempotency.attempt import current_attempt, possibly_incomplete
 from aspen.state.idempotency.commands import continuations_size
 
-_T = TypeVar("_T")
 
-
-class Continuation(Generic[_T]):
+class Continuation[T]:
     """One kind of saved value. Another version may load it, so its name and encoding must stay compatible."""
 
-    def __init__(self, name: str, value_type: type[_T]) -> None:
+    def __init__(self, name: str, value_type: type[T]) -> None:
         self._name = name
         self._type = value_type
 
-    def save(self, value: _T) -> None:
+    def save(self, value: T) -> None:
         """Attach a value to the next change of the current request, if that has an idempotency key."""
         attempt = current_attempt()
         if attempt is None:
@@ -34,7 +30,7 @@ class Continuation(Generic[_T]):
             saved = dict.fromkeys(saved, b"")  # Only a repeat fails, because a key must not limit a write.
         attempt.continuations = saved
 
-    def load(self) -> _T | None:
+    def load(self) -> T | None:
         """Return the value that was stored with the request's latest change, if any."""
         attempt = current_attempt()
         encoded = None if attempt is None else attempt.stored_continuations.get(self._name)

@@ -23,7 +23,7 @@ import struct
 import zlib
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import blake3
 import msgspec
@@ -47,8 +47,6 @@ _KIND_TRAILER: Final = 3
 _KIND_NAMES: Final = {_KIND_HEADER: "header", _KIND_CHUNK: "chunk", _KIND_TRAILER: "trailer"}
 _COMPRESSION_LEVEL: Final = 1
 """The fastest zlib level. Signatures and keys are random bytes, so higher levels gain almost nothing."""
-
-T = TypeVar("T")
 
 
 class BackupMember(msgspec.Struct, frozen=True):
@@ -274,7 +272,7 @@ def _decode_header(body: bytes, start: int) -> Header:
     return header
 
 
-def _decode_struct(body: bytes, struct_type: type[T], name: str, start: int) -> T:
+def _decode_struct[T](body: bytes, struct_type: type[T], name: str, start: int) -> T:
     try:
         return msgspec.msgpack.decode(body, type=struct_type)
     except DECODE_ERRORS as error:

@@ -134,7 +134,7 @@ class PageReader:
                     (count,) = _NUMBER.unpack_from(value)
                     for number in struct.unpack_from(f"={count}Q", value, _NUMBER.size):
                         self._claim(number)
-                except (_BadPage, struct.error):
+                except _BadPage, struct.error:
                     self._note(f"{FREE_LIST} names a page that isn't free")
             yield None
 
@@ -254,4 +254,8 @@ def _sort_keys(name: str, keys: list[bytes]) -> list[bytes]:
 
 
 def _is_ordered(keys: list[bytes], low: bytes, high: bytes | None) -> bool:
-    return low <= keys[0] and (high is None or keys[-1] < high) and all(map(operator.lt, keys, keys[1:]))
+    return (
+        low <= keys[0]
+        and (high is None or keys[-1] < high)
+        and all(map(operator.lt, keys, keys[1:], strict=False))
+    )

@@ -99,7 +99,7 @@ class _ZoneCopy:
         self._source_text = name_to_text(source.apex).removesuffix(".")
         self.warnings: list[ImportRemark] = []
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         lines = chain(write_zone_file(self._apex, self._nodes()), self._alias_lines())
         while batch := list(islice(lines, limits.ZONE_EXPORT_LINES)):  # The import paces the work.
             yield "".join(batch).encode()

@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -48,7 +48,6 @@ from aspen.zones.privacy import may_copy, refusal
 
 _PREVIOUS_ADDRESSES: Final = Continuation("previous addresses", list[tuple[bytes, bytes]])
 
-_T = TypeVar("_T")
 Status = Literal[
     "ready",
     "taken",
@@ -142,13 +141,13 @@ class PtrRecords:
         moves = _moves(removed, added, apexes)
         return list((await self._plan(moves[: limits.PTR_OFFERS])).values()), len(moves) > limits.PTR_OFFERS
 
-    async def along_with(
+    async def along_with[T](
         self,
         editor: ZoneEditor,
         apex: bytes,
         changes: Sequence[RecordChange],
-        change_records: Callable[[], Awaitable[_T]],
-    ) -> tuple[_T, list[PtrOffer]]:
+        change_records: Callable[[], Awaitable[T]],
+    ) -> tuple[T, list[PtrOffer]]:
         """Call `change_records`, which makes `changes`, and then make the PTR changes that are ready.
 
         Every address that the changes mention gets its PTR record, even if the name already had the address.

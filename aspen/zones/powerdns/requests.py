@@ -7,7 +7,7 @@ Those are ignored.
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -18,7 +18,6 @@ from aspen.errors import InputError
 from aspen.http.server.routing import Call
 from aspen.state.zones.commands import Author, ChangeChannel
 
-_T = TypeVar("_T")
 _IS_SECONDARY: Final = {"native": False, "master": False, "primary": False, "slave": True, "secondary": True}
 _SUPPORTED_ALGORITHMS: Final = {"13": ALGORITHMS["ECDSAP256SHA256"], "15": ALGORITHMS["ED25519"]}
 """The DNSSEC algorithms for new keys, keyed by their number as text."""
@@ -151,7 +150,7 @@ class PowerDnsKey(msgspec.Struct, frozen=True):
         return msgspec.convert({"algorithm": algorithm}, PolicyChange)
 
 
-def decode_body(untrusted: bytes, body_type: type[_T]) -> _T:
+def decode_body[T](untrusted: bytes, body_type: type[T]) -> T:
     try:
         # Decode leniently, because Perl clients may send numbers as strings.
         return msgspec.json.decode(untrusted, type=body_type, strict=False)

@@ -92,5 +92,5 @@ class DnsRequest(NamedTuple):
     def client_text(self) -> str:
         try:
             return f"{self.client[0]}:{self.client[1]}"
-        except (TypeError, IndexError):
+        except TypeError, IndexError:
             return "unknown"

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from ipaddress import ip_address
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from aspen import limits
@@ -56,7 +56,6 @@ _SWITCH_VALUES: Final = {
 }
 _QUOTED_CHARS: Final = 40
 
-_T = TypeVar("_T")
 _Form = Mapping[str, list[str]]
 """The values of each parameter, which may be repeated."""
 RequestedAddresses = dict[int, list[Address]]
@@ -82,7 +81,7 @@ def parse_request(form_untrusted: str, user: str, client: str) -> DynDnsRequest:
     ignored: list[str] = []
     form = _parse_form(form_untrusted, ignored)
 
-    def optional(name: str, parse: Callable[[str], _T], expected: str) -> _T | None:
+    def optional[T](name: str, parse: Callable[[str], T], expected: str) -> T | None:
         """Return a parameter's value, or None if it asks for no change or can't be used."""
         values = {value.lower() for value in form.get(name, ())} - _NO_CHANGE
         if len(values) > 1:
@@ -90,7 +89,7 @@ def parse_request(form_untrusted: str, user: str, client: str) -> DynDnsRequest:
         elif values:
             try:
                 return parse(values.pop())
-            except (HttpError, InputError, KeyError):
+            except HttpError, InputError, KeyError:
                 ignored.append(f"{name} is not {expected}")
         return None
 

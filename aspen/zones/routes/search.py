@@ -150,7 +150,7 @@ def searched_rrsets(
     caller: Caller,
     name: ZoneName,
     owners: Callable[[LmdbZone], Iterable[bytes]] | None = None,
-) -> Generator[UserRRset | None, None, None]:
+) -> Generator[UserRRset | None]:
     """Yield the RRsets that a search covers in a zone or variant, or only those at some `owners`.
 
     None may come in between, to allow for pacing. The generator holds a read transaction until it is closed.

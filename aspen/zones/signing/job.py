@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -69,7 +69,6 @@ from aspen.zones.signing.variants import (
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 4
 _FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES
 _NO_VIEW: Final = ""
-_T = TypeVar("_T")
 
 
 class Import(NamedTuple):
@@ -131,7 +130,7 @@ class SigningJob:
             await self._stage(view, iter(chain.items()))
         try:
             result = await repeat_after_conflicts(self._activate)
-        except (_Outdated, CommandTooLarge):
+        except _Outdated, CommandTooLarge:
             return CONFLICT
         if result.status is ZoneStatus.DONE:
             self._uploads.clear()  # The command has used them up.
@@ -358,7 +357,7 @@ def staged_content_id(tables: ZoneTables, staged: StagedContent) -> int:
     return stage.content_id
 
 
-async def paced(results: Iterator[_T], pace: Pace, keep_alive: Iterable[Upload]) -> AsyncIterator[_T]:
+async def paced[T](results: Iterator[T], pace: Pace, keep_alive: Iterable[Upload]) -> AsyncIterator[T]:
     """Iterate over a slow computation, regularly yielding to the event loop and keeping stages alive."""
     while True:
         with pace:

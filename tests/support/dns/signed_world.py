@@ -297,7 +297,7 @@ class SignedWorld(OneMember):
     async def import_keys(self, keys: Sequence[Any]) -> Any:
         return await self._security.import_keys(APEX, keys)
 
-    async def copy_keys_from(self, other: "SignedWorld") -> None:
+    async def copy_keys_from(self, other: SignedWorld) -> None:
         keys = [StoredKey(k.private_key, k.algorithm, Role[k.role.upper()]) for k in other.export_keys()]
         await self.import_keys(keys)
 

@@ -232,7 +232,7 @@ class NodeProcess:
         """Send a GET request. The status is 0 if the node doesn't respond."""
         try:
             return self.request("GET", path, timeout_s=2.0)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return Answer(0, {}, b"")
 
     def status(self) -> dict[str, Any] | None:
@@ -242,7 +242,7 @@ class NodeProcess:
         send = partial(http_request, self.admin_port) if self.admin_port else self.request
         try:
             answer = send("GET", "/v1/cluster/status", headers=headers, timeout_s=2.0)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
         return answer.json if answer.status == 200 else None
 

@@ -82,7 +82,7 @@ class Request(NamedTuple):
                 connection.sendall(message.to_wire(prepend_length=True))
                 with connection.makefile("rb") as stream:
                     reply = stream.read(int.from_bytes(stream.read(2)))
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             reply = b""
         if not reply:  # This is what `blackhole` does.
             return False

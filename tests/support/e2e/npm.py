@@ -26,7 +26,7 @@ def installed(package: str) -> Path:
         try:
             with machine_network():
                 subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=INSTALL_S)
-        except (subprocess.CalledProcessError, subprocess.TimeoutExpired):
+        except subprocess.CalledProcessError, subprocess.TimeoutExpired:
             pytest.skip(f"npm can't install {package} (offline?)")
         marker.touch()
     return folder

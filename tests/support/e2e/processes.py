@@ -4,9 +4,6 @@ import ctypes
 import os
 import signal
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _libc = ctypes.CDLL(None)
 _PR_SET_PDEATHSIG = 1
@@ -25,7 +22,7 @@ def _stat_fields(pid: int) -> list[str]:
     """Return the fields of /proc/<pid>/stat after the command name: state, ppid, pgrp, session, …"""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
     return text.rpartition(")")[2].split()
 
@@ -48,7 +45,7 @@ def children(parent: int) -> set[int]:
 def command_line(pid: int) -> str:
     try:
         return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

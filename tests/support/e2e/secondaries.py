@@ -47,7 +47,7 @@ def serial_at(port: int, zone: str = ZONE) -> int | None:
     """Return the zone's serial at a server, or None if the server doesn't serve the zone yet."""
     try:
         answer = dns_query(port, zone, "SOA", timeout_s=OUTLASTS_STALL_MS / 1_000)
-    except (dns.exception.DNSException, OSError):
+    except dns.exception.DNSException, OSError:
         return None
     if answer.rcode() != dns.rcode.NOERROR or not answer.answer:
         return None

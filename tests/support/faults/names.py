@@ -149,7 +149,7 @@ class Names:
         query = dns.message.make_query(name.domain, "TXT")
         try:
             reply = await dns.asyncquery.udp(query, node.host, LOOKUP_S, node.dns_port, ignore_errors=True)
-        except (OSError, dns.exception.Timeout):
+        except OSError, dns.exception.Timeout:
             self.outcomes[f"{who} timeout"] += 1
             return
         is_nodata = reply.rcode() == dns.rcode.NOERROR and not reply.answer

@@ -234,7 +234,7 @@ class Nemesis:
         try:
             transfer = "/v1/cluster/transfer-leader"
             answer = await asyncio.to_thread(asked.request, "POST", transfer, body, {}, 2.0)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return f"to {wanted}: {asked} does not answer"
         return f"to {wanted}: {asked} says {'done' if answer.status == 200 else answer.json['error']}"
 

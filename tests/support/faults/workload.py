@@ -60,7 +60,7 @@ class Connections:
                 headers = dict(line.lower().split(": ", 1) for line in lines)
                 body = await reader.readexactly(int(headers.get("content-length", 0)))
                 answer = Answer(int(first.split()[1]), headers, body)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             answer = Answer(0, {"connection": "close"}, b'{"error": "no_answer"}')
         if answer.headers.get("connection") == "close":
             self._streams.pop(node)[1].transport.abort()

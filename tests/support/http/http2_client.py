@@ -178,7 +178,7 @@ class Http2:
         """Wait until the server closes the connection, and return the error code of its GOAWAY."""
         try:
             await self.read_until(lambda: False)
-        except (asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
+        except asyncio.IncompleteReadError, ConnectionError, ssl.SSLError:
             pass
         return self.goaway
 

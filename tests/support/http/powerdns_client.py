@@ -37,7 +37,7 @@ class Api:
         assert response.status_code == 422, (body, response.text)
         return response.json()["error"]
 
-    def token(self, **permissions) -> "Api":
+    def token(self, **permissions) -> Api:
         """Return a client with a new limited token."""
         response = self.ok("PUT", f"/v1/tokens/t{secrets.token_hex(4)}", permissions)
         return replace(self, key=response.json()["token"])

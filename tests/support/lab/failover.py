@@ -145,7 +145,7 @@ class DatabaseServer:
 
         wait_until(has_role, f"{self.address} is a {role}", 90, 0.2)
 
-    def switch_over(self, successor: "DatabaseServer") -> None:
+    def switch_over(self, successor: DatabaseServer) -> None:
         """Make `successor` the primary. Patroni refuses until that server has caught up."""
         body = json.dumps({"leader": self.address, "candidate": successor.address})
 

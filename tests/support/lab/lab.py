@@ -28,7 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -38,8 +38,6 @@ from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.e2e.forked import ASPEN, enter_namespace, run_aspen
 from tests.support.e2e.processes import end_with_parent, session_members
 from tests.support.programs import found
-
-T = TypeVar("T")
 
 _MOUNTED = ("hosts", "resolv.conf")
 _ENTER_FILES = """
@@ -58,7 +56,7 @@ class LabUnavailable(pytest.skip.Exception):
     """Skips the test because this machine lacks a privilege or a tool."""
 
 
-def _in_a_thread(enter: Callable[[], None], action: Callable[[], T]) -> T:
+def _in_a_thread[T](enter: Callable[[], None], action: Callable[[], T]) -> T:
     """Run `action` in a temporary thread, so that `enter` changes the namespace of that thread only."""
 
     def run() -> T:
@@ -69,7 +67,7 @@ def _in_a_thread(enter: Callable[[], None], action: Callable[[], T]) -> T:
         return pool.submit(run).result()
 
 
-def in_namespace(namespace: int, action: Callable[[], T]) -> T:
+def in_namespace[T](namespace: int, action: Callable[[], T]) -> T:
     return _in_a_thread(partial(network_namespace.join, namespace), action)
 
 

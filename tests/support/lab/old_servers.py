@@ -136,7 +136,7 @@ class MigrationLab:
     def is_allowed(self, message: dns.message.Message, server: str, source: str, key: str | None) -> bool:
         try:
             return self.exchange(message, server, source, key).rcode() == dns.rcode.NOERROR
-        except (dns.tsig.PeerError, dns.exception.FormError):  # PowerDNS does not sign its refusals.
+        except dns.tsig.PeerError, dns.exception.FormError:  # PowerDNS does not sign its refusals.
             return False
 
     # --- servers ------------------------------------------------------------------------------

@@ -39,7 +39,7 @@ class _SkippingSelector(selectors.SelectSelector):
 class SimulatedLoop(asyncio.SelectorEventLoop):
     """Skips ahead instead of waiting, and connects UDP sockets to `dht`."""
 
-    dht: "ModelDht"
+    dht: ModelDht
 
     def __init__(self) -> None:
         self._clock = _SkippingSelector()

@@ -136,7 +136,7 @@ class Invariants:
         first = entries[0]
         try:
             before: int | None = node.raft.log.term(first.index - 1)
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             before = None
         index = first.index
         for entry in entries:

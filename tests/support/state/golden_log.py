@@ -3,7 +3,7 @@
 import pickle
 import random
 from collections.abc import Callable, Sequence
-from typing import Any, BinaryIO, NamedTuple, TypeVar
+from typing import Any, BinaryIO, NamedTuple
 
 import blake3
 
@@ -13,7 +13,6 @@ from aspen.state.level import FIRST_LEVEL, required_level
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from tests.support.state.golden_replay import DIGEST_BYTES, Replay
 
-T = TypeVar("T")
 DAY_MS = 86_400_000
 
 
@@ -95,7 +94,7 @@ class Dice:
     def below(self, end: int) -> int:
         return int(self._random() * end)
 
-    def one_of(self, things: Sequence[T]) -> T:
+    def one_of[T](self, things: Sequence[T]) -> T:
         return things[self.below(len(things))]
 
     def one_in(self, times: int) -> bool:

@@ -27,7 +27,7 @@ class Api:
         rrsets = [rrset for rrset in self(f"GET {path}")["rrsets"] if rrset["type"] == "A"]
         return {rrset["name"].partition(".")[0]: rrset["records"][0]["content"] for rrset in rrsets}
 
-    def with_token(self, resource: str) -> "Api":
+    def with_token(self, resource: str) -> Api:
         headers = {"Authorization": f"Bearer {pdns.TOKEN}"}
         created = requests.put(
             f"{self.url}/v1/tokens/t", json={"write": [resource]}, headers=headers, timeout=60

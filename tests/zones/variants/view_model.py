@@ -81,7 +81,7 @@ class State:
     def transfer(self, zone: str, views: list[str]) -> Outcome:
         return Outcome("NOERROR", frozenset(self.shown(zone, views).values()))
 
-    def changed(self, rng: random.Random) -> tuple["State", Change]:
+    def changed(self, rng: random.Random) -> tuple[State, Change]:
         """Return the state after one random change, and the request that makes it."""
         state = copy.deepcopy(self)
         if rng.random() < 0.4:

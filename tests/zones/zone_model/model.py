@@ -57,7 +57,7 @@ class Content:
     hidden: dict[str, frozenset[str]] = field(default_factory=dict)
     """The types that a variant hides at each name."""
 
-    def copy(self) -> "Content":
+    def copy(self) -> Content:
         return Content(dict(self.records), dict(self.comments), dict(self.hidden))
 
     def names(self) -> set[str]:
@@ -83,7 +83,7 @@ class Content:
     def unhide(self, name: str, *rrtypes: str) -> None:
         put(self.hidden, name, self.hidden.get(name, frozenset()).difference(rrtypes) or None)
 
-    def without_alias_addresses(self) -> "Content":
+    def without_alias_addresses(self) -> Content:
         content = self.copy()
         for name in self.aliased():
             content.remove(name, *ADDRESSES)
@@ -144,7 +144,7 @@ class Content:
         for key in deleted:
             del self.comments[key]
 
-    def replaced_by(self, file: "Content", kept_aliases: set[str]) -> "Content":
+    def replaced_by(self, file: Content, kept_aliases: set[str]) -> Content:
         """Return the result of an import. A file without any ALIAS or any comment keeps the existing ones."""
         new = file.copy()
         for name in () if file.aliased() else kept_aliases:
@@ -193,7 +193,7 @@ class Zone:
     took_delegation: bool = False
     """True if the zone's deletion has removed its delegation, which an undo then restores."""
 
-    def copy(self) -> "Zone":
+    def copy(self) -> Zone:
         history = {view: list(entries) for view, entries in self.history.items()}
         return replace(
             self, layers={view: layer.copy() for view, layer in self.layers.items()}, history=history
