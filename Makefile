@@ -40,6 +40,7 @@ PYTHON ?= $(shell for p in python3.15 python3; do $$p 2>/dev/null -c \
 	'import ensurepip, os, sys; assert sys.version_info >= (3, 15); print(os.path.realpath(sys.executable))' && break; done)
 
 ARGS ?=
+RELEASED_LIBRARIES := build/released-libraries/.installed
 
 .PHONY: run cluster test test-all test-installed wheel lint audit docs pages manifest sim mutants
 .PHONY: faults lost-disks soak bench scripts fmt clean venv install uninstall deb test-deb test-containers release
@@ -76,12 +77,12 @@ test: $(VENV)/.installed-test $(VENV)/.test-programs
 	$(BIN)/$(PYTEST) -m "not slow" $(ARGS)
 
 test-installed test-unprivileged: export PYTHONSAFEPATH := 1
-test-installed: wheel $(VENV)/.test-programs build/clients/.installed
+test-installed: wheel $(VENV)/.test-programs build/clients/.installed $(RELEASED_LIBRARIES)
 	$(INSTALLED)/bin/$(PYTEST) -m "not source" $(ARGS)
 
 # That user can't write to the checkout, so everything is installed first.
 test-unprivileged: scripts/javascript/node_modules/.installed
-test-unprivileged: wheel $(VENV)/.test-programs build/clients/.installed
+test-unprivileged: wheel $(VENV)/.test-programs build/clients/.installed $(RELEASED_LIBRARIES)
 	$(INSTALLED)/bin/python tests/packaging/unprivileged.py \
 		$(INSTALLED)/bin/$(PYTEST) -p no:cacheprovider --strict-skips -m "slow and not root and not source" $(ARGS)
 
@@ -218,10 +219,15 @@ $(VENV)/.installed-docs: $(NEEDED) | $(VENV)/bin/pip
 	@$(INSTALL) --editable '.[docs,notifications]'
 	@touch $@ $(VENV)/.installed
 
-$(VENV)/.installed-test: $(NEEDED) | $(VENV)/bin/pip
+$(VENV)/.installed-test: $(NEEDED) | $(VENV)/bin/pip $(RELEASED_LIBRARIES)
 	@echo "Installing the Python packages that tests need; this can take two minutes."
 	@$(INSTALL) --editable '.[test]'
 	@touch $@ $(VENV)/.installed
+
+$(RELEASED_LIBRARIES): tests/released/libraries.txt | $(VENV)/bin/pip
+	@rm -rf $(@D)
+	@CONSTRAINTS=$< scripts/install-packages.sh $(VENV) --no-deps --target $(@D) --requirement $<
+	@touch $@
 
 build/clients/.installed: tests/clients.txt scripts/test-clients.sh | $(VENV)/bin/pip
 	@echo "Installing certbot, octoDNS, Ansible and dnsviz, which tests run as clients."

@@ -86,8 +86,7 @@ _RELEASE_TESTS: Final = (
     "tests/docs/test_upgrade_guide.py::test_switch_to_the_debian_package_and_back",
 )
 """These tests need the files that `make release` builds."""
-_PYTHON_TESTS: Final = "tests/packaging/test_pythons.py"
-_WITHOUT_OWN_STAGES: Final = " ".join(f"--deselect {tests}" for tests in (*_RELEASE_TESTS, _PYTHON_TESTS))
+_WITHOUT_OWN_STAGES: Final = " ".join(f"--deselect {tests}" for tests in _RELEASE_TESTS)
 _ZONE_WALKS: Final = (
     "tests/zones/test_zone_model.py::test_zones_behave_like_the_model",
     "tests/zones/test_twins.py::test_outsider_cannot_tell_the_twins_apart",
@@ -118,27 +117,10 @@ GATE: Final = (
         f"--nightly -m '(slow or nightly) and not source' {_WITHOUT_OWN_STAGES}",
     ),
     Stage(
-        "pythons",
-        'scripts/install-python.sh all && make test ARGS="--strict-skips {tests}"',
-        _ALL_BUT_TESTS,
-        f"--nightly -m '' {_PYTHON_TESTS}",
-    ),
-    Stage(
-        "newest-python",
-        'make test-newest-python ARGS="--strict-skips {tests}"',
-        _ALL_BUT_TESTS,
-        "-m 'not slow and not source'",
-    ),
-    Stage(
         "unprivileged",
         'make test-unprivileged ARGS="--strict-skips {tests}"',
         _ALL_BUT_TESTS,
         "-m 'slow and not root and not source'",
-    ),
-    Stage(
-        "lowest",
-        "make lowest",
-        (*_PRODUCT, *_HARNESS, "constraints-lowest.txt", "tests/telemetry", "tests/tls"),
     ),
     Stage("findings", "bash -ex tests/findings.txt", (*_PRODUCT, "tests")),
     Stage(

@@ -57,7 +57,8 @@ def connect(hosts: Sequence[str], port: int, timeout_s: float) -> socket.socket:
                 ready = selector.select(min(wait_s, DIAL_NEXT_S) if untried else wait_s)
                 if not ready and time.monotonic() >= deadline:
                     raise TimeoutError
-                for sock, address in [key.data for key, _ in ready]:
+                connecting: list[tuple[socket.socket, Any]] = [key.data for key, _ in ready]
+                for sock, address in connecting:
                     selector.unregister(sock)
                     # Calling `connect_ex` again reports whether the non-blocking connect succeeded.
                     error = sock.connect_ex(address)

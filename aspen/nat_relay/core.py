@@ -43,7 +43,7 @@ import struct
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -344,7 +344,7 @@ def _split_name(name: str) -> tuple[str, str]:
         address = ip_address(host)
     except ValueError:
         return host, port
-    mapped = address.ipv4_mapped if address.version == 6 else None
+    mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
     return str(mapped or address), port
 
 

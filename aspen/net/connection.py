@@ -301,7 +301,7 @@ class NodeConnection(Connection):
         else:
             raise HandshakeError("malformed", "data on an unexpected stream")
 
-    def _on_terminated(self, closing: events.ConnectionTerminated) -> None:
+    def _on_terminated(self, closing: events.ConnectionClosing) -> None:
         was_open = self.state is State.OPEN
         self.state = State.CLOSED
         if closing.error_code == _NO_COMMON_ALPN:

@@ -104,7 +104,7 @@ class Connection(ABC):
         """Handle input that aioquic could not process."""
         self.close()
 
-    def _on_terminated(self, closing: events.ConnectionTerminated) -> None:
+    def _on_terminated(self, closing: events.ConnectionClosing) -> None:
         """Handle a close by the peer, a protocol violation or a QUIC timeout."""
         self.state = State.CLOSED
 
@@ -199,8 +199,8 @@ class Connection(ABC):
                 self.ids.discard(event.connection_id)
             elif self.state is not State.CLOSED:
                 self._handle_event(event, now)
-        if self.quic.close_event is not None and self.state is not State.CLOSED:
-            self._on_terminated(self.quic.close_event)
+        if self.quic.closing_event is not None and self.state is not State.CLOSED:
+            self._on_terminated(self.quic.closing_event)
 
 
 class Driver[C: Connection](ABC):

@@ -17,7 +17,7 @@ import blake3
 from aioquic.quic import connection
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import Limit, QuicConnection, QuicConnectionState
-from aioquic.quic.events import ConnectionTerminated, QuicEvent, StreamDataReceived, StreamReset
+from aioquic.quic.events import QuicEvent
 from aioquic.quic.packet import STATELESS_RESET_TOKEN_SIZE, QuicFrameType, QuicProtocolVersion
 from aioquic.quic.packet_builder import QuicPacketBuilder
 from aioquic.quic.recovery import QuicPacketSpace
@@ -111,7 +111,6 @@ class ReceiveWindow(Limit):
     def __init__(self, window_bytes: int) -> None:
         self._window_bytes = window_bytes
         self._value = window_bytes
-        self._consumed_bytes = 0
         super().__init__(QuicFrameType.MAX_DATA, "max_data", window_bytes)
 
     @property
@@ -123,9 +122,8 @@ class ReceiveWindow(Limit):
         pass
 
     def advance(self, consumed_bytes: int) -> None:
-        """Slide the window past data that this node has processed."""
-        self._consumed_bytes += consumed_bytes
-        new_limit = self._consumed_bytes + self._window_bytes
+        """Slide the window past the `consumed_bytes` that this node has processed in total."""
+        new_limit = consumed_bytes + self._window_bytes
         # Update rarely, because each update costs a frame.
         if new_limit - self._value >= self._window_bytes // 2:
             self._value = new_limit
@@ -194,41 +192,29 @@ class ExtendedQuicConnection(QuicConnection):
         self._derive_reset_tokens()
 
     def next_event(self) -> QuicEvent | None:
-        """Return the next event, and advance the connection's receive window past the event's data.
+        """Return the next event. After the last one, advance the connection's receive window.
 
         This is safe even if the application has not read the data yet, because each stream's own window
-        limits how much is buffered.
+        limits how much is buffered. aioquic also counts the undelivered data of stopped and reset streams.
         """
         event = super().next_event()
-        if isinstance(event, StreamDataReceived):
-            self._receive_window.advance(len(event.data))
-        elif isinstance(event, StreamReset) and (stream := self._streams.get(event.stream_id)):
-            # A reset stream's undelivered data also counts against the window. The event does not report the
-            # amount, so compute it from the stream.
-            self._receive_window.advance(stream.receiver.highest_offset - stream.receiver.starting_offset())
+        if event is None:
+            self._receive_window.advance(self._local_max_data_consumed)
         return event
 
     @property
     def peer_reset_token(self) -> bytes:
-        """The peer's stateless reset token, or empty if it sent none. aioquic does not detect resets."""
+        """The peer's stateless reset token, or empty. The driver needs it to find a reset's connection."""
         return self._peer_cid.stateless_reset_token or b""
 
     @property
     def certified_key(self) -> EndpointId | None:
         """The Ed25519 key that the listener proved in the TLS handshake. Only the dialler can use this.
 
-        aioquic 1.7 has no public accessor for the peer's certificate.
+        aioquic shows the peer's certificate only in an event.
         """
         certificate = self.tls._peer_certificate
         return None if certificate is None else certified_key(certificate)
-
-    @property
-    def close_event(self) -> ConnectionTerminated | None:
-        """The close event, available as soon as either side or a timeout closes the connection.
-
-        aioquic itself emits the event only after a draining period of three probe timeouts (PTO).
-        """
-        return self._close_event
 
     @property
     def is_closing_locally(self) -> bool:
@@ -248,8 +234,8 @@ class ExtendedQuicConnection(QuicConnection):
 
     @property
     def rtt_s(self) -> float:
-        """The smoothed round-trip time, which aioquic exposes only in its log."""
-        return self._loss._rtt_smoothed
+        """The smoothed round-trip time, or zero before the first sample."""
+        return self.get_statistics().smoothed_rtt or 0.0
 
     def unacknowledged_bytes(self, stream_id: int) -> int:
         """Return the number of unacknowledged bytes on a stream. aioquic's send buffer is unbounded."""
@@ -278,7 +264,7 @@ class ExtendedQuicConnection(QuicConnection):
         return stream is None or stream.is_finished
 
     def stop_receiving(self, stream_id: int) -> None:
-        """Send STOP_SENDING, unless the stream has already ended, in which case aioquic 1.7 would raise."""
+        """Send STOP_SENDING, unless the stream has already ended."""
         stream = self._streams.get(stream_id)
         if stream is not None and not stream.receiver.is_finished:
             self.stop_stream(stream_id, error_code=0)
@@ -295,6 +281,7 @@ class ExtendedQuicConnection(QuicConnection):
         if new_limit - stream.max_stream_data_local < limits.NET_STREAM_WINDOW_BYTES // 4:
             return False  # Update rarely, because each update costs a frame.
         stream.max_stream_data_local = new_limit
+        self._queue_stream(stream)
         return True
 
     def _write_stream_limits(
@@ -350,11 +337,7 @@ class ExtendedQuicConnection(QuicConnection):
         if self._datagrams_pending or self._receive_window.sent != self._receive_window.value:
             return False
         for stream in self._streams.values():
-            if not stream.sender.buffer_is_empty or stream.sender.reset_pending:
-                return False
-            if stream.receiver.stop_pending or stream.is_finished:
-                return False  # Discarding a finished stream allows the peer to open another.
-            if stream.max_stream_data_local_sent != stream.max_stream_data_local:
+            if stream.is_pending or stream.max_stream_data_local_sent != stream.max_stream_data_local:
                 return False
         return True
 

@@ -95,11 +95,12 @@ def test_valid_packet_starts_a_connection_and_certifies_the_listener():
 
 
 def test_close_is_visible_immediately_on_both_sides(pair):
-    assert pair.dialler.close_event is None
+    assert pair.dialler.closing_event is None
     pair.dialler.close(error_code=7, reason_phrase="enough")
     assert pair.dialler.is_closing_locally
     pair.deliver(pair.dialler, pair.listener)
-    assert (pair.listener.close_event.error_code, pair.listener.close_event.reason_phrase) == (7, "enough")
+    closing = pair.listener.closing_event
+    assert (closing.error_code, closing.reason_phrase) == (7, "enough")
     assert not pair.listener.is_closing_locally
 
 
@@ -128,7 +129,7 @@ def test_the_receive_window_slides_and_does_not_grow():
         used = window.value
         window.value *= 2  # aioquic does this whenever half the window is used.
         assert window.value <= used  # Nothing was handled, so the window must not advance.
-        window.advance(1000)
+        window.advance(used)
         window.value *= 2
         assert window.value == used + 1000
 
@@ -158,6 +159,17 @@ def test_stream_window_blocks_the_sender_until_data_is_read(pair):
                 break
         received += pair.received_bytes()
         assert received == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
+
+
+def test_discarded_data_of_stopped_streams_returns_to_the_window(pair):
+    size = limits.NET_UNAUTHENTICATED_BYTES // 4
+    for stream_id in range(0, 4 * 12, 4):
+        pair.dialler.send_stream_data(stream_id, bytes(size))
+        pair.settle(20, after_s=0.01)
+        pair.listener.stop_receiving(stream_id)  # This discards the events with the data.
+        assert pair.received_bytes() == 0
+        pair.settle(20, after_s=0.01)
+    assert pair.dialler._remote_max_data_used == 12 * size
 
 
 def test_finished_streams_release_their_slots(pair):

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import tomllib
 from importlib.resources import files
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -46,15 +47,12 @@ def test_version_includes_commit_count_and_hash(tmp_path):
     assert version_of(archive) == "7.8.9"
 
 
-def test_dependencies_and_their_lowest_versions_are_pinned():
-    def pinned(file: str) -> dict[str, str]:
-        return dict(re.findall(r"^([\w.-]+)==(\S+)", (ROOT / file).read_text().lower(), re.MULTILINE))
-
+def test_lowest_version_of_each_dependency_is_the_one_that_is_tested():
+    constraints = (ROOT / "constraints.txt").read_text().lower()
+    pinned = dict(re.findall(r"^([\w.-]+)==(\S+)", constraints, re.MULTILINE))
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    needed = settings["project"]["dependencies"]
-    extras = settings["project"]["optional-dependencies"]
-    for requirement in needed + extras["test"] + settings["build-system"]["requires"]:
-        assert re.match(r"[\w.-]+", requirement)[0].lower() in pinned("constraints.txt")
-    for requirement in needed + extras["acme"] + extras["notifications"]:
+    project = settings["project"]
+    extras = project["optional-dependencies"].values()
+    for requirement in chain(project["dependencies"], *extras, settings["build-system"]["requires"]):
         name, lowest = re.match(r"([a-z0-9-]+)>=([0-9.]+)", requirement).groups()
-        assert f"{pinned('constraints-lowest.txt')[name]}.".startswith(f"{lowest}."), requirement
+        assert pinned[name] == lowest, requirement

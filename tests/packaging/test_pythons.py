@@ -1,11 +1,11 @@
-"""Aspen works with conda-forge's build of each Python that pyproject.toml lists.
+"""Aspen works with this build of Python.
 
-These builds lack some names that Debian's build has. scripts/install-python.sh installs them.
+Portable builds lack some names that others have. CI uses one of them, conda-forge's.
 """
 
 import ast
+import pkgutil
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -16,33 +16,13 @@ import pytest
 
 from tests.support import REPOSITORY
 from tests.support.cli.documented import allocate_port_ranges, blocks, run, running_cluster
-from tests.support.e2e.cluster import NodeProcess, wait_settled
+from tests.support.e2e.cluster import wait_settled
 from tests.support.programs import needs
 from tests.support.released.http_cases import CASES, INIT
 from tests.support.released.nodes import isolated, node_of
 from tests.support.released.replay import connect, is_accepted, operations, path_template, request
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("empty_folder_and_environment")]
-
-*OLDER, NEWEST = re.findall(r":: Python :: (3\.\d+)", (REPOSITORY / "pyproject.toml").read_text("utf-8"))
-PRINT_MISSING_NAMES = """
-import pkgutil, sys
-
-for name in sys.argv[1:]:
-    try:
-        pkgutil.resolve_name(name)
-    except (AttributeError, ImportError):
-        print(name)
-"""
-
-
-@pytest.fixture(params=[*(pytest.param(version, marks=pytest.mark.nightly) for version in OLDER), NEWEST])
-def programs(request) -> Path:
-    """Return the folder that has `python` and `aspen` for one version."""
-    environment = REPOSITORY / "build/pythons" / request.param / "venv"
-    if not (environment / ".installed").exists():
-        pytest.skip(f"run scripts/install-python.sh {request.param}")
-    return environment / "bin"
 
 
 def standard_names(file: Path) -> Iterator[str]:
@@ -60,11 +40,18 @@ def standard_names(file: Path) -> Iterator[str]:
     yield from (name for name in names if name.partition(".")[0] in sys.stdlib_module_names)
 
 
-def test_build_has_every_name_that_aspen_takes_from_the_standard_library(programs):
+def exists(name: str) -> bool:
+    try:
+        pkgutil.resolve_name(name)
+    except AttributeError, ImportError:
+        return False
+    return True
+
+
+def test_build_has_every_name_that_aspen_takes_from_the_standard_library():
     names = {name for file in (REPOSITORY / "aspen").rglob("*.py") for name in standard_names(file)}
     assert names >= {"os.fsync", "socket.SCM_RIGHTS", "signal.SIGTERM", "collections.deque"}
-    command = [programs / "python", "-c", PRINT_MISSING_NAMES, "os.planted", *sorted(names)]
-    missing = subprocess.check_output(command, text=True).split()
+    missing = [name for name in ("os.planted", *sorted(names)) if not exists(name)]
     assert missing == ["os.planted"], "Take the other names from aspen/base/linux.py, with a fallback."
 
 
@@ -74,27 +61,19 @@ def assert_no_traceback(log: str) -> None:
 
 
 @needs("dig")
-def test_commands_of_the_readme_and_a_watch_that_runs_a_command(programs, tmp_path):
+def test_commands_of_the_readme_and_a_watch_that_runs_a_command(tmp_path):
     (commands,) = [block.code for block in blocks(REPOSITORY / "README.md") if not block.how]
-    with running_cluster(tmp_path, ports := allocate_port_ranges(), nodes=1, programs=programs):
-        output = run(commands, tmp_path, ports, programs)
-        watched = run("aspen kv watch greeting --initial --count 1 -- tr a-z A-Z", tmp_path, ports, programs)
+    with running_cluster(tmp_path, ports := allocate_port_ranges(), nodes=1):
+        output = run(commands, tmp_path, ports)
+        watched = run("aspen kv watch greeting --initial --count 1 -- tr a-z A-Z", tmp_path, ports)
     assert set(output.splitlines()) >= {"192.0.2.1", '"relay=https://relay.example./"', "hello"}
     assert watched == "HELLO"
     assert_no_traceback("".join(log.read_text("utf-8") for log in tmp_path.rglob("*.log")))
 
 
-def node_run_by(python: Path, folder: Path, node_id: int) -> NodeProcess:
-    node = node_of(None, folder, node_id)
-    node.tree = REPOSITORY
-    command = [str(python), *node.command()[1:]]
-    node.command = lambda: command
-    return node
-
-
 @pytest.mark.root
-def test_every_route_answers(programs, tmp_path):
-    nodes = [node_run_by(programs / "python", tmp_path, node_id) for node_id in (1, 2)]
+def test_every_route_answers(tmp_path):
+    nodes = [node_of(None, tmp_path, node_id) for node_id in (1, 2)]
     failures = []
     with isolated(tmp_path, *nodes), closing(connect(*nodes)) as side:
         document = side.send(request("GET /openapi.json")).json

@@ -3,6 +3,7 @@
 import compileall
 import io
 import re
+import shutil
 import subprocess
 import tarfile
 from collections.abc import Iterator
@@ -17,6 +18,8 @@ from aspen.state.level import LEVEL
 from tests.support.shared_folders import built_once
 
 REPOSITORY = Path(__file__).parents[2]
+LIBRARIES = REPOSITORY / "build/released-libraries"
+"""The libraries in tests/released/libraries.txt, which `make test` installs."""
 
 
 @dataclass(frozen=True)
@@ -74,12 +77,12 @@ def level_of_tree(tree: Path | None) -> int:
 
 
 def extract(commit: str, into: Path) -> None:
-    """Write the source tree of a commit to a folder."""
+    """Write the source tree of a commit to a folder, with the libraries that it needs in older versions."""
     _fetch_history()
     with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, "--", ":!tests"))) as tar:
-        options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # missing in Python 3.11.2
-        tar.extractall(into, **options)
-    compileall.compile_dir(into / "aspen", quiet=1)  # otherwise, each node that starts would compile it
+        tar.extractall(into)
+    shutil.copytree(LIBRARIES, into, dirs_exist_ok=True)
+    compileall.compile_dir(into, quiet=1)  # otherwise, each node that starts would compile it
 
 
 @contextmanager

@@ -254,8 +254,5 @@ def _sort_keys(name: str, keys: list[bytes]) -> list[bytes]:
 
 
 def _is_ordered(keys: list[bytes], low: bytes, high: bytes | None) -> bool:
-    return (
-        low <= keys[0]
-        and (high is None or keys[-1] < high)
-        and all(map(operator.lt, keys, keys[1:], strict=False))
-    )
+    is_in_range = low <= keys[0] and (high is None or keys[-1] < high)
+    return is_in_range and all(map(operator.lt, keys, keys[1:], strict=False))

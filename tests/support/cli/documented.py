@@ -92,12 +92,10 @@ def allocate_port_ranges() -> dict[str, int]:
 
 
 @contextmanager
-def running_cluster(
-    directory: Path, ports: dict[str, int], nodes: int = 3, programs: Path = BIN
-) -> Iterator[Path]:
-    """Run the equivalent of `make cluster` in the directory, with the Python in the folder `programs`."""
+def running_cluster(directory: Path, ports: dict[str, int], nodes: int = 3) -> Iterator[Path]:
+    """Run the equivalent of `make cluster` in the directory."""
     flags = [f"--{use}-port={port}" for use, port in ports.items()]
-    command = [programs / "python", "-m", "aspen.cli.main", "dev", "--nodes", str(nodes), *flags]
+    command = [BIN / "python", "-m", "aspen.cli.main", "dev", "--nodes", str(nodes), *flags]
     environment = os.environ | {"ASPEN_DNS_SERVER_RESOLVERS": f"127.0.0.1:{ports['dns']}"}
     with (log := directory / "dev.log").open("wb") as output:
         process = subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output)
@@ -112,13 +110,13 @@ def running_cluster(
         assert process.wait(60) == 0, log.read_text("utf-8")
 
 
-def run(script: str, directory: Path, ports: dict[str, int], programs: Path = BIN) -> str:
+def run(script: str, directory: Path, ports: dict[str, int]) -> str:
     """Run a block with the documented ports replaced by `ports`, and return its stdout."""
     for use, first in DOCUMENTED.items():
         for i in range(4):
             script = re.sub(rf"\b{first + i}\b", str(ports[use] + i), script)
     variables = os.environ | {
-        "PATH": f"{programs}:{os.environ['PATH']}",
+        "PATH": f"{BIN}:{os.environ['PATH']}",
         "ASPEN_ADDR": f"http://127.0.0.1:{ports['http']}",
         "ASPEN_COOKIE": "a secret of the README's own",
     }

@@ -72,7 +72,7 @@ class Doq:
     connections = property(lambda self: len(self.server.tracked))
     answered = property(lambda self: sum(len(client.ended) for client in self.clients))
     refused = property(lambda self: self.server.tracked.refused)
-    closing_codes = property(lambda self: Counter(each.quic.close_event.error_code for each in self.closed))
+    closing_codes = property(lambda self: Counter(each.quic.closing_event.error_code for each in self.closed))
 
     def __init__(self, served, folder, host="127.0.0.1", defer=None):
         self.folder = folder

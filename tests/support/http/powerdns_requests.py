@@ -210,8 +210,6 @@ def check(row: Row, response: requests.Response) -> None:
 def _project(whole: Any, template: Any) -> Any:
     if isinstance(template, dict):
         return {name: _project(whole[name], template[name]) for name in template if name in whole}
-    return (
-        [*map(_project, whole, template, strict=False), *whole[len(template) :]]
-        if isinstance(template, list)
-        else whole
-    )
+    if isinstance(template, list):
+        return [*map(_project, whole, template, strict=False), *whole[len(template) :]]
+    return whole

@@ -351,4 +351,4 @@ class RawQuicClient:
     async def closed_by_peer(self) -> str:
         """Wait for the peer to close the connection, and return its reason."""
         await soon(self.protocol.wait_closed())
-        return self.quic._close_event.reason_phrase
+        return self.quic.closing_event.reason_phrase
