@@ -144,8 +144,6 @@ NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576
 NET_DATAGRAM_BATCH: Final = 64
 # After this many received packets, an acknowledgement is sent without delay.
 NET_ACK_EVERY: Final = 8
-# After sending this many ACK-only packets, a node sends a PING so that the peer acknowledges them.
-NET_ACK_ONLY_PACKETS: Final = 128
 # An acknowledgement is delayed by up to this long in the hope of piggybacking it on outgoing data.
 NET_ACK_DELAY_MS: Final = 5
 

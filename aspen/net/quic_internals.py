@@ -340,15 +340,3 @@ class ExtendedQuicConnection(QuicConnection):
             if stream.is_pending or stream.max_stream_data_local_sent != stream.max_stream_data_local:
                 return False
         return True
-
-    def datagrams_to_send(self, now: float) -> list[tuple[bytes, SocketAddress]]:
-        """Return the datagrams to send, adding an occasional PING if this side sends only acknowledgements.
-
-        The peer does not acknowledge ACK-only packets (RFC 9000 §13.2.4), but aioquic keeps every sent packet
-        in memory until it is acknowledged. The PING forces an acknowledgement, which frees those packets.
-        """
-        space = self._spaces.get(Epoch.ONE_RTT)
-        ack_only_packets = 0 if space is None or space.ack_eliciting_in_flight else len(space.sent_packets)
-        if ack_only_packets >= limits.NET_ACK_ONLY_PACKETS and not self._ping_pending:
-            self.send_ping(uid=0)
-        return super().datagrams_to_send(now)

@@ -212,9 +212,11 @@ class Peer:
     def received_bytes(self, stream) -> SimpleNamespace:
         """Return the bytes `arrived` on the stream, and the bytes `used` and `freed` in the receive
         window."""
-        window = self.connection.quic._receive_window
+        quic = self.connection.quic
         arrived = stream._read_bytes + len(stream._unread)
-        return SimpleNamespace(arrived=arrived, used=window.used, freed=window._consumed_bytes)
+        return SimpleNamespace(
+            arrived=arrived, used=quic._receive_window.used, freed=quic._local_max_data_consumed
+        )
 
     def start_handshake(self, other: Peer) -> None:
         self.endpoint._dial(RAFT, other.id, other.address)
