@@ -6,7 +6,7 @@ set -euo pipefail
 packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecutils knot knot-dnsutils nsd bind9 unbound
   pebble lego curl ca-certificates procps openssl systemd dbus iproute2 mount util-linux nftables prometheus jq
   chromium-headless-shell etcd-server etcd-client pdns-server pdns-backend-sqlite3 nginx caddy haproxy ddclient inadyn
-  kea-dhcp-ddns-server dnsperf dnsdist util-linux-extra)
+  kea-dhcp-ddns-server dnsperf dnsdist util-linux-extra python3-libtorrent)
 packages+=(man-db zsh fish "$@")
 command -v npm >/dev/null || packages+=(nodejs npm)
 

@@ -99,7 +99,7 @@ async def test_burst_of_puts_stays_within_the_default_limits(size, dead_count, p
     chance = random.Random(seeded(0))
     with running(size, has_rate_limits=True) as nodes:
         for node in chance.sample(nodes[3:], dead_count):
-            node.session.apply_settings({"enable_dht": False})
+            node.stop()
         async with AsyncExitStack() as stack:
             client = DhtClient([nodes[2].address])
             stack.push_async_callback(client.close)
