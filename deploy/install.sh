@@ -6,7 +6,7 @@
 #
 #   PREFIX      installation prefix                                      [/usr/local]
 #   DESTDIR     staging directory, for building a package                [none]
-#   PYTHON      Python interpreter, version 3.11 or newer                [python3]
+#   PYTHON      Python interpreter, version 3.15 or newer                [python3]
 #   EXTRAS      optional dependencies, separated by commas               [acme,notifications]
 #   WHEEL_FILE  a wheel of Aspen to install instead of building one      [none]
 #   BYTECODE    `no` if a package compiles the bytecode on installation  [yes]
@@ -40,14 +40,16 @@ fish_completion="$prefix/share/fish/vendor_completions.d/aspen.fish"
 units=("$source_dir"/deploy/systemd/*.{service,socket,timer})
 
 prepare_program() {
-  "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
-    echo "Aspen needs Python 3.11 or newer (set PYTHON=…)." >&2
+  "$python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' || {
+    echo "Aspen needs Python 3.15 or newer. Set PYTHON=…, or see docs/how-to/install.md for how to get it." >&2
     exit 1
   }
+  # The virtual environment links to this path. A link on the way to it may be in a home, which the service can't enter.
+  python="$("$python" -c 'import os, sys; print(os.path.realpath(sys._base_executable))')"
   mkdir -p "$destdir$prefix/lib" "$destdir$prefix/bin"
-  case "$("$python" -c 'import os, sys; print(os.path.realpath(sys.base_prefix))')" in
+  case "$python" in
     /root/* | /home/*)
-      echo "The service can't access $python, which is under /root or /home. Try PYTHON=/usr/bin/python3." >&2
+      echo "The service can't access $python, which is under /root or /home. See docs/how-to/install.md for one that it can." >&2
       exit 1
       ;;
   esac
@@ -59,8 +61,8 @@ prepare_program() {
     "$destdir$home.new/bin/pip" install --quiet --disable-pip-version-check --no-warn-script-location \
     --no-compile ${PIP_ARGS:-} "${WHEEL_FILE:-$source_dir}${extras:+[$extras]}"
   "$destdir$home.new/bin/python" -IB -c "import aspen.build; print(aspen.build.describe())"
-  # The service doesn't need pip or setuptools. Also remove the record of the source directory's path.
-  "$destdir$home.new/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check setuptools pip 2>/dev/null
+  # The service doesn't need pip. Also remove the record of the source directory's path.
+  "$destdir$home.new/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check pip
   rm -f "$destdir$home.new"/lib/python*/site-packages/aspen*.dist-info/direct_url.json
   # Replace the temporary path with the final one.
   grep -rlIF "$destdir$home.new" "$destdir$home.new/bin" "$destdir$home.new/pyvenv.cfg" |

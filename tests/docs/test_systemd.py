@@ -39,7 +39,9 @@ def test_documented_install(request, fresh_machine):
     machine, environment = fresh_machine
     install, enable, verify, sockets = blocks_for(request)["how-to/install.md"]
     # The service must start even if the installation ran with a strict umask.
-    output = machine.block(f"umask 077\n{install}", **environment)
+    # So must it if Python is reached through a home directory, as it is with pyenv.
+    machine.do("ln", "--symbolic", SYSTEM_PYTHON, "/root/python3")
+    output = machine.block(f"umask 077\n{install}", **environment | {"PYTHON": "/root/python3"})
     assert "Without compiled modules" in output
     assert "Aspen is installed in /usr/local/lib/aspen" in output
     assert machine.block("stat -c %F /usr/local/bin/aspen") == "regular file"  # SELinux follows a link.

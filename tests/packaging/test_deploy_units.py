@@ -157,8 +157,15 @@ def test_units_use_the_install_prefix(tmp_path):
 
 def test_python_unreadable_by_the_service_is_rejected(tmp_path):
     (python := tmp_path / "python3").touch(0o755)
-    script = f'case "$2" in *base_prefix*) echo /home/me/python;; *) exec {SYSTEM_PYTHON} "$@";; esac'
+    script = f'case "$2" in *realpath*) echo /home/me/python;; *) exec {SYSTEM_PYTHON} "$@";; esac'
     python.write_text(f"#!/bin/sh\n{script}\n")
     result = make("install", f"DESTDIR={tmp_path}", f"PYTHON={python}")
     assert result.returncode == 2
     assert "which is under /root or /home" in result.stderr
+
+
+def test_older_python_is_rejected(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import sys\nsys.version_info = (3, 14, 9)\n")
+    result = make("install", f"DESTDIR={tmp_path}", f"PYTHON={SYSTEM_PYTHON}", f"PYTHONPATH={tmp_path}")
+    assert result.returncode == 2
+    assert "Aspen needs Python 3.15 or newer" in result.stderr

@@ -20,7 +20,8 @@ from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parent
 REPOSITORY = HERE.parents[2]
-SYSTEM_PYTHON = "/usr/bin/python3"
+SYSTEM_PYTHON = os.path.realpath(sys.executable)
+"""The interpreter behind the tests' virtual environment. A booted machine has it at the same path."""
 CGROUPS = (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup"))
 PACKAGES = "/opt/packages"
 """The directory of Aspen's dependencies on a booted machine."""
@@ -47,9 +48,8 @@ def _missing_requirement() -> str:
         return "namespaces need root"
     if _cgroup2() is None:
         return "no cgroup v2 to write to"
-    same_version = f"import sys, venv, ensurepip; assert sys.version_info[:2] == {sys.version_info[:2]}"
-    if subprocess.run([SYSTEM_PYTHON, "-c", same_version], capture_output=True).returncode:
-        return "the system's Python, which a service can read, is not of the version that runs the tests"
+    if SYSTEM_PYTHON.startswith(("/root/", "/home/")):
+        return "a service can't read the Python that runs the tests, which is under /root or /home"
     probe = (
         "mount -t tmpfs t /mnt && mkdir /mnt/u /mnt/w /mnt/r && "
         "mount -t overlay o -o lowerdir=/,upperdir=/mnt/u,workdir=/mnt/w /mnt/r"
