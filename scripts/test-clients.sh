@@ -13,11 +13,6 @@ rm -rf "$folder"
 "$venv/bin/python" -m venv "$folder"
 CONSTRAINTS=$PWD/tests/clients.txt scripts/install-packages.sh "$folder" --requirement tests/clients.txt
 
-# dnsviz deep-copies enum members that dnspython creates on demand, which fails in Debian 12's Python 3.11.2.
-# Later versions of Python return the member itself.
-site_packages=$(echo "$folder"/lib/python3*/site-packages)
-echo 'import enum; enum.Enum.__deepcopy__ = lambda member, memo: member' >"$site_packages/enum_deepcopy.pth"
-
 mkdir "$folder/programs"
 for program in ansible certbot dnsviz lexicon octodns-sync; do
   ln -s "../bin/$program" "$folder/programs/"
