@@ -8,7 +8,6 @@ packages=(make python3 python3-venv git bind9-dnsutils bind9-utils knot-dnssecut
   chromium-headless-shell etcd-server etcd-client pdns-server pdns-backend-sqlite3 nginx caddy haproxy ddclient inadyn
   kea-dhcp-ddns-server dnsperf dnsdist util-linux-extra python3-libtorrent)
 packages+=(man-db zsh fish "$@")
-command -v npm >/dev/null || packages+=(nodejs npm)
 
 if ! command -v dpkg-query >/dev/null; then
   echo "Tests are skipped if a program that they need is missing. The Debian packages are: ${packages[*]}"

@@ -22,7 +22,7 @@ from tests.support.programs import program
 PATIENCE_MS = 60_000
 FLAGS = "--no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking"
 FLAGS += " --disable-component-update --disable-sync"
-AXE = "axe-core@4.10.3"
+AXE = "axe-core@4.14.2"
 WIDE, NARROW = 1400, 390
 HARMLESS = ("status of 4", "status of 503", "ERR_CONNECTION_REFUSED", "ERR_INCOMPLETE_CHUNKED_ENCODING")
 """Chromium reports answers that a page expects, too, and streams that end with their token."""
