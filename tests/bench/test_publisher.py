@@ -24,9 +24,10 @@ def ports(tmp_path_factory):
     folder = tmp_path_factory.mktemp("relays")
     certificate = Certificate.create(folder)
     installation = Installation(aspen_program(sys.prefix), workers=None)
+    settings = {"ASPEN_IROH_ENABLE_MDNS": "false"}  # `init` fails if a node finds a cluster with its secret
     with (
-        https_cluster(folder / "first", 1, installation, certificate) as first,
-        https_cluster(folder / "second", 1, installation, certificate) as second,
+        https_cluster(folder / "first", 1, installation, certificate, settings) as first,
+        https_cluster(folder / "second", 1, installation, certificate, settings) as second,
     ):
         yield [https_port(node) for node in (*first, *second)]
 
