@@ -97,7 +97,7 @@ class Run:
 def build_generator(name: str, folder: Path) -> Path:
     """Compiles one of the load generators, `publisher` or `replay`, and returns the program."""
     if shutil.which("go") is None:
-        raise SystemExit("# the load generator needs Go 1.19 or newer (Debian: apt-get install golang-go)")
+        raise SystemExit("# the load generator needs Go 1.27 or newer")
     source = Path(__file__).with_name(name)
     subprocess.run(["go", "build", "-buildvcs=false", "-o", folder / name, "."], cwd=source, check=True)
     return folder / name

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"math/rand"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -86,7 +86,7 @@ func (e *endpoint) connect(candidates []*relay, deadline time.Time) (err error) 
 		defer func() { <-connecting }()
 	}
 	dialer := net.Dialer{Deadline: deadline, LocalAddr: &net.TCPAddr{IP: e.address}, Control: e.prepareSocket}
-	start := rand.Intn(len(candidates))
+	start := rand.IntN(len(candidates))
 	for i := range candidates {
 		to := candidates[(start+i)%len(candidates)]
 		var socket net.Conn

@@ -67,18 +67,10 @@ func shareOut(endpoints []*endpoint, work func(<-chan *endpoint)) {
 	}
 	close(queue)
 	var workers sync.WaitGroup
-	for i := 0; i < *clients; i++ {
-		spawn(&workers, func() { work(queue) })
+	for range *clients {
+		workers.Go(func() { work(queue) })
 	}
 	workers.Wait()
-}
-
-func spawn(group *sync.WaitGroup, work func()) {
-	group.Add(1)
-	go func() {
-		defer group.Done()
-		work()
-	}()
 }
 
 // openLoop starts the endpoints evenly over -duration, regardless of how fast the relays respond. Each retries
@@ -93,15 +85,14 @@ func openLoop(endpoints []*endpoint) {
 	arrivals := make([]chan time.Time, len(endpoints))
 	var prepared, requests sync.WaitGroup
 	prepared.Add(len(endpoints))
-	for i := range endpoints {
-		each := endpoints[i]
+	for i, each := range endpoints {
 		arrival := make(chan time.Time, 1)
 		arrivals[i] = arrival
 		each.beforeConnect = func() {
 			prepared.Done()
 			each.began = <-arrival
 		}
-		spawn(&requests, func() {
+		requests.Go(func() {
 			for failures := 1; !each.attempt(results); failures++ {
 				each.idleUntil(retryTime(failures))
 			}

@@ -71,7 +71,7 @@ func main() {
 }
 
 func addRelays(ports string) error {
-	for _, text := range strings.Split(ports, ",") {
+	for text := range strings.SplitSeq(ports, ",") {
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err != nil {
 			return err

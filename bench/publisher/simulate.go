@@ -17,10 +17,9 @@ func simulate(endpoints []*endpoint) {
 	results := newTally(ready())
 	end := results.began.Add(*duration)
 	var running sync.WaitGroup
-	for i := range endpoints {
-		each := endpoints[i]
+	for i, each := range endpoints {
 		start := results.began.Add(*period / time.Duration(len(endpoints)) * time.Duration(i))
-		spawn(&running, func() { each.run(start, end, results) })
+		running.Go(func() { each.run(start, end, results) })
 	}
 	for next := results.began.Add(*progress); next.Before(end); next = next.Add(*progress) {
 		time.Sleep(time.Until(next))

@@ -1,7 +1,8 @@
 package main
 
 import (
-	"sort"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 )
@@ -63,10 +64,8 @@ func (t *tally) summarize(final bool) summary {
 		Failures:     map[string]int{},
 		Final:        final,
 	}
-	for cause, times := range t.failures {
-		result.Failures[cause] = times
-	}
-	sort.Slice(t.latencies, func(i, j int) bool { return t.latencies[i] < t.latencies[j] })
+	maps.Copy(result.Failures, t.failures)
+	slices.Sort(t.latencies)
 	result.P50Ms = percentileMs(t.latencies, 50)
 	result.P99Ms = percentileMs(t.latencies, 99)
 	result.MaxMs = percentileMs(t.latencies, 100)

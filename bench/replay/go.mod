@@ -1,3 +1,3 @@
 module aspen/bench/replay
 
-go 1.19
+go 1.27

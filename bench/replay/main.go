@@ -18,7 +18,7 @@ import (
 	"net"
 	"os"
 	"runtime"
-	"sort"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -93,7 +93,7 @@ func (p *plan) connect(s script) connection {
 // startWatchers returns a channel that gets an element whenever a watcher receives the expected value.
 func (p *plan) startWatchers() <-chan struct{} {
 	events := make(chan struct{}, p.Watchers)
-	for i := 0; i < p.Watchers; i++ {
+	for range p.Watchers {
 		watcher := p.connect(p.Watch)
 		watcher.subscribe(p.Watch.Requests[0])
 		go func() {
@@ -114,15 +114,13 @@ func (p *plan) run(clients []connection, events <-chan struct{}) (latencies []ti
 	var mutex sync.Mutex
 	end := time.Now().Add(p.duration())
 	for _, client := range clients {
-		running.Add(1)
-		go func(client connection) {
-			defer running.Done()
+		running.Go(func() {
 			for began := time.Now(); began.Before(end); {
 				request := p.Script.Requests[int(sent.Add(1))%len(p.Script.Requests)]
 				if body := client.call(request); !bytes.Contains(body, p.Script.Expected) {
 					log.Fatalf("unexpected response: %.200q", body)
 				}
-				for i := 0; i < p.Watchers; i++ {
+				for range p.Watchers {
 					<-events
 				}
 				ended := time.Now()
@@ -131,7 +129,7 @@ func (p *plan) run(clients []connection, events <-chan struct{}) (latencies []ti
 				mutex.Unlock()
 				began = ended
 			}
-		}(client)
+		})
 	}
 	running.Wait()
 	return latencies
@@ -165,7 +163,7 @@ func main() {
 	began, cpuBefore := time.Now(), cpuTime()
 	latencies := p.run(clients, events)
 	elapsed, cpu := time.Since(began), cpuTime()-cpuBefore
-	sort.Slice(latencies, func(i, j int) bool { return latencies[i] < latencies[j] })
+	slices.Sort(latencies)
 	check(stdout.Encode(map[string]float64{
 		"requests": float64(len(latencies)),
 		"seconds":  elapsed.Seconds(),
