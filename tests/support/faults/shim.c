@@ -24,30 +24,31 @@ enum { NONE, ALL, STATE };
 static const int64_t no_faults[WORDS];
 static const volatile int64_t *words = no_faults;
 
-__attribute__((constructor)) static void attach(void) {
+[[gnu::constructor]] static void attach() {
   const char *path = getenv("FAULT_SHIM_PAGE");
   int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
   if (file < 0) return;
-  void *page = mmap(NULL, sizeof no_faults, PROT_READ, MAP_SHARED, file, 0);
+  void *page = mmap(nullptr, sizeof no_faults, PROT_READ, MAP_SHARED, file, 0);
   if (page != MAP_FAILED) words = page;
   close(file);
 }
 
 /* --- the clock --- */
 
+constexpr int64_t NS_PER_S = 1'000'000'000;
+
 int clock_gettime(clockid_t clock, struct timespec *now) {
   if (syscall(SYS_clock_gettime, clock, now)) return -1;
   if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) {
-    int64_t total = now->tv_sec * INT64_C(1000000000) + now->tv_nsec + words[CLOCK_OFFSET];
-    now->tv_sec = total / INT64_C(1000000000);
-    now->tv_nsec = total % INT64_C(1000000000);
+    int64_t total = now->tv_sec * NS_PER_S + now->tv_nsec + words[CLOCK_OFFSET];
+    now->tv_sec = total / NS_PER_S;
+    now->tv_nsec = total % NS_PER_S;
   }
   return 0;
 }
 
-int gettimeofday(struct timeval *restrict now, void *restrict zone) {
+int gettimeofday(struct timeval *restrict now, [[maybe_unused]] void *restrict zone) {
   struct timespec precise;
-  (void)zone;
   if (clock_gettime(CLOCK_REALTIME, &precise)) return -1;
   now->tv_sec = precise.tv_sec;
   now->tv_usec = precise.tv_nsec / 1000;
@@ -63,27 +64,27 @@ time_t time(time_t *out) {
 
 /* --- the disk --- */
 
-static int io_error(void) {
+static int io_error() {
   errno = EIO;
   return -1;
 }
 
-static int fails(int file) {
+static bool fails(int file) {
   char link[32], path[4096];
   if (words[FAILING_SYNCS] != STATE) return words[FAILING_SYNCS] == ALL;
   snprintf(link, sizeof link, "/proc/self/fd/%d", file);
   ssize_t length = readlink(link, path, sizeof path - 1);
-  if (length < 0) return 0;
+  if (length < 0) return false;
   path[length] = 0;
-  return strstr(path, "/data.mdb") != NULL;
+  return strstr(path, "/data.mdb") != nullptr;
 }
 
 /* The latency is read again after each step, so that a hung sync returns when the disk recovers. */
-static void stall(void) {
-  enum { STEP_MS = 10 };
-  const struct timespec step = {.tv_nsec = STEP_MS * 1000000};
+static void stall() {
+  constexpr int STEP_MS = 10;
+  const struct timespec step = {.tv_nsec = STEP_MS * 1'000'000};
   for (int64_t waited_ms = 0; waited_ms < words[SYNC_LATENCY]; waited_ms += STEP_MS)
-    syscall(SYS_nanosleep, &step, NULL);
+    syscall(SYS_nanosleep, &step, nullptr);
 }
 
 static int sync_file(long call, int file) {

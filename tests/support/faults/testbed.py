@@ -164,7 +164,7 @@ class Testbed(Cluster):
             self.missing |= dict.fromkeys(NEEDS_SHIM, "there is no C compiler")
             return {}
         source = Path(__file__).with_name("shim.c")
-        flags = ["-O1", "-shared", "-fPIC", "-Wall", "-Werror"]
+        flags = ["-std=c23", "-O1", "-shared", "-fPIC", "-Wall", "-Werror"]
         subprocess.check_call([compiler, *flags, "-o", library, source])
         return {"LD_PRELOAD": str(library)}
 
