@@ -38,12 +38,14 @@ SECRETS = f"ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\nASPEN_ADMIN_T
 class Site:
     """A machine with three members."""
 
-    def __init__(self, machine: Machine, pip_arguments: str) -> None:
+    def __init__(self, machine: Machine, pip_arguments: str, old_pip_arguments: str) -> None:
         self.machine = machine
         self._variables = {"PYTHON": SYSTEM_PYTHON, "PIP_ARGS": pip_arguments}
+        self.old_build = UNCOMPILED | {"PIP_ARGS": old_pip_arguments}
+        """The variables for installing the previous release."""
 
     def run(self, script: str, **variables: str) -> str:
-        return self.machine.block(script, **self._variables, **variables)
+        return self.machine.block(script, **self._variables | variables)
 
     def reinstall(self, script: str, **variables: str) -> None:
         """Run the steps for one node, and repeat the last until the node is ready, as the guide says."""
@@ -97,10 +99,10 @@ def site(tmp_path) -> Iterator[Site]:
     files = tmp_path / "files"
     shutil.copytree(PREVIOUS_RELEASE.tree(), files / OLD_SOURCE.lstrip("/"))
     (files / OLD_SOURCE.lstrip("/")).chmod(0o755)
-    pip_arguments = wheels(files)
+    pip_arguments = wheels(files), wheels(files, OLD_SOURCE)
     with booted(tmp_path, files) as machine:
-        site = Site(machine, pip_arguments)
-        site.run(f"make -C {OLD_SOURCE} install", **UNCOMPILED)
+        site = Site(machine, *pip_arguments)
+        site.run(f"make -C {OLD_SOURCE} install", **site.old_build)
         site.configure()
         site.run(f"systemctl enable --now aspen {OTHERS}")
         site.wait_for_voters(old=3)
@@ -122,7 +124,7 @@ def test_upgrade_and_both_ways_back(request, site):
     site.run("aspen record set www.example.org TXT during")
     site.run(f"cp -a {PROGRAM} /srv/new-program")  # A copy is much faster than another installation.
 
-    site.reinstall(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE), **UNCOMPILED)
+    site.reinstall(fill_placeholders(roll_back, old_source_directory=OLD_SOURCE), **site.old_build)
     site.wait_for_voters(old=3)
     site.wait_served("during")
 
@@ -173,7 +175,7 @@ def test_switch_to_the_debian_package_and_back(request, site):
     remove, reinstall = fill_placeholders(switch_back, old_source_directory=OLD_SOURCE).split("\n", 1)
     site.run(remove)
     assert site.machine.run("pgrep", "--uid", "aspen").returncode == 1
-    site.run(f"{reinstall.rstrip()} {OTHERS}", **UNCOMPILED)
+    site.run(f"{reinstall.rstrip()} {OTHERS}", **site.old_build)
     site.wait_for_voters(old=3)
     site.wait_served("during")
 

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 import sysconfig
@@ -121,6 +122,16 @@ def _make_install(into: Path) -> None:
     if result.returncode and "connection" in result.stderr.lower():
         pytest.skip("no network to build the package")
     assert result.returncode == 0, result.stdout + result.stderr
+    _trust_system_cas(into)
+
+
+def _trust_system_cas(root: Path) -> None:
+    """If the tests' Python has its own list of CAs, replace it as deploy/install-python.sh does."""
+    ca_file = Path(ssl.get_default_verify_paths().openssl_cafile)
+    if ca_file.is_relative_to(sys.base_prefix):
+        link = root / ca_file.relative_to("/")
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.symlink_to("/etc/ssl/certs/ca-certificates.crt")
 
 
 def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -129,17 +140,20 @@ def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(command, capture_output=True, text=True, timeout=300)
 
 
-def wheels(into: Path) -> str:
+def wheels(into: Path, source: str = "") -> str:
     """Prepare the wheels that `make install` needs offline, and return the arguments for pip.
 
-    A machine that is booted with the directory `into` finds them at `/wheels`.
+    They are for a machine that is booted with the directory `into`. To install an earlier release, give the
+    path of its tree on that machine as `source`. The tree has its own pins, and some older libraries.
     """
-    folder = _write_dependency_wheel(into / "wheels", PACKAGES)
+    path = f"{source}/wheels"
+    folder = _write_dependency_wheel(into / path.lstrip("/"), *filter(None, (source, PACKAGES)))
+    tree = folder.parent if source else REPOSITORY
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
-    constraints = str(REPOSITORY / "constraints.txt")
+    constraints = str(tree / "constraints.txt")
     with machine_network():
         subprocess.run([*pip, "--constraint", constraints, "--dest", str(folder), "hatchling"], check=True)
-    return "--no-deps --no-index --find-links=/wheels aspen-test-packages"
+    return f"--no-deps --no-index --find-links={path} aspen-test-packages"
 
 
 def _write_dependency_wheel(folder: Path, *import_paths: str) -> Path:
