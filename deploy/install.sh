@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script, and
-# `make deb` uses it to stage the package. Packages that provide the program in PREFIX/lib/aspen themselves can use two
-# more commands: `help-files` installs the manual page and shell completion, and `files` installs everything else.
+# Installs or uninstalls Aspen on a machine with systemd. `make install` and `make uninstall` run this script.
+# Packages that provide the program in PREFIX/lib/aspen themselves, as that of `make deb` does, can use two more
+# commands: `help-files` installs the manual page and shell completion, and `files` installs everything else.
 # For an upgrade, `prepare` does the slow half of `install` while the node runs, and `install-prepared` does the rest.
 #
 #   PREFIX      installation prefix                                      [/usr/local]
@@ -9,7 +9,6 @@
 #   PYTHON      Python interpreter, version 3.15 or newer                [python3]
 #   EXTRAS      optional dependencies, separated by commas               [acme,notifications]
 #   WHEEL_FILE  a wheel of Aspen to install instead of building one      [none]
-#   BYTECODE    `no` if a package compiles the bytecode on installation  [yes]
 #   PIP_ARGS    extra arguments for pip, such as --no-index --find-links=… for an offline installation
 #   UNITDIR, SYSUSERSDIR, TMPFILESDIR: systemd's directories, if they are not under PREFIX
 #   ZSHDIR: the directory of zsh's completion functions, if it is not PREFIX/share/zsh/site-functions
@@ -68,11 +67,9 @@ prepare_program() {
   grep -rlIF "$destdir$home.new" "$destdir$home.new/bin" "$destdir$home.new/pyvenv.cfg" |
     xargs -r sed -i "s#$destdir$home.new#$home#g"
   # Compile the bytecode now, because the service can't write to this directory.
-  if [[ "${BYTECODE:-yes}" != no ]]; then
-    local jobs=0
-    [[ -w /dev/shm ]] || jobs=1 # Parallel compilation needs /dev/shm, which a chroot may lack.
-    "$python" -m compileall -q -j "$jobs" -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
-  fi
+  local jobs=0
+  [[ -w /dev/shm ]] || jobs=1 # Parallel compilation needs /dev/shm, which a chroot may lack.
+  "$python" -m compileall -q -j "$jobs" -s "$destdir$home.new" -p "$home" "$destdir$home.new/lib"
   mv "$destdir$home.new" "$destdir$home.prepared"
 }
 

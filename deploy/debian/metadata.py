@@ -1,18 +1,17 @@
-"""Derives the Debian package's metadata from the Python packages that it contains.
+"""Derives the Debian package's metadata from its contents. The Python in the package runs this script.
 
-metadata.py version SITE_PACKAGES      print the version of the Debian package
-metadata.py copyright SITE_PACKAGES    print its copyright file
+metadata.py version                 print the version of the Debian package
+metadata.py copyright CONDA_META    print its copyright file, given micromamba's records of that Python
 """
-
-from __future__ import annotations
 
 import json
 import platform
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
-from importlib.metadata import Distribution, PackagePath, distributions
+from collections.abc import Iterable, Iterator
+from importlib.metadata import Distribution, PackagePath, distribution, distributions
+from pathlib import Path
 from typing import Any, Final
 
 ASPEN: Final = "aspen-dns"
@@ -24,9 +23,10 @@ Copyright: the Aspen contributors
 License: Apache-2.0
 The full text of this license is in /usr/share/common-licenses/Apache-2.0.
 
-This package also contains the Python packages listed below. Their authors'
-license files are installed with them. The paths of those files are relative
-to /usr/lib/aspen/lib/python3.*/site-packages."""
+This package also contains the software listed below: first Python and the C
+libraries that it needs, as built by conda-forge, and then Python packages.
+The license files of the latter are installed with them. The paths of those
+files are relative to /usr/lib/aspen/lib/python3.*/site-packages."""
 
 COMMON_LICENSES: Final = {
     "Apache-2.0": r"Apache License\s+Version 2\.0, January 2004",
@@ -41,16 +41,28 @@ UNDECLARED_LIBRARIES: Final = {
     ],
     "cffi": ["libffi: MIT; Copyright Anthony Green, Red Hat, Inc. and others"],
     "cryptography": ["OpenSSL: Apache-2.0; Copyright The OpenSSL Project Authors"],
+    "openssl": ["libssl and libcrypto: Apache-2.0; Copyright The OpenSSL Project Authors"],
     "pylsqpack": [
         "ls-qpack: MIT; Copyright LiteSpeed Technologies Inc",
         "xxHash: BSD-2-Clause; Copyright Yann Collet",
+    ],
+    "python": [
+        "mimalloc: MIT; Copyright Microsoft Corporation, Daan Leijen",
+        "HACL*: MIT; Copyright INRIA, CMU, Microsoft Corporation and the HACL* contributors",
+        "SipHash: MIT; Copyright Marek Majkowski",
+        "parts of uvloop: MIT; Copyright MagicStack Inc.",
+        "the Mersenne Twister: BSD-3-Clause; Copyright Makoto Matsumoto and Takuji Nishimura",
+        "dtoa: a permissive license; Copyright Lucent Technologies",
+        "the Unicode Character Database: Unicode-3.0; Copyright Unicode, Inc.",
+        'the other software in "Licenses and Acknowledgements for Incorporated Software", '
+        "at https://docs.python.org/3/license.html",
     ],
     "uvloop": [
         "libuv: MIT, with parts under BSD-2-Clause and ISC; Copyright libuv project contributors, "
         "Joyent, Inc. and other Node contributors, Niels Provos, and Internet Systems Consortium, Inc."
     ],
 }
-"""Statically linked libraries whose licenses are missing from the metadata of their wheels."""
+"""Statically linked libraries whose licenses are missing from the metadata of their packages."""
 
 LICENSE_FILE: Final = re.compile(r"(LICEN[CS]E|COPYING|NOTICE)(?!.*\.pyc?$)", re.IGNORECASE)
 WIDTH: Final = 79
@@ -61,7 +73,7 @@ def debian_version(version: str, release: str) -> str:
 
     dpkg already sorts `0.2.0`, `0.2.0.post9+gHASH`, `0.2.0.post10+gHASH` and `0.2.1` in that order. Only a
     pre-release needs a tilde to sort before its release. The revision names the operating system's release,
-    so that a package for a newer one, which has a newer Python, counts as an upgrade.
+    so that a package for a newer one, which has newer libraries, counts as an upgrade.
     """
     public, plus, local = version.partition("+")
     public = re.sub(r"(?<=\d)(a|b|rc)(?=\d)", r"~\1", public)
@@ -69,11 +81,39 @@ def debian_version(version: str, release: str) -> str:
     return f"{public}{plus}{local}-1~{release}"
 
 
-def copyright_file(packages: list[Distribution]) -> str:
+def bundled_conda_packages(records: Path, prefix: Path) -> list[dict[str, Any]]:
+    """Return the records of the conda packages of which any file remains in the prefix."""
+    installed = [json.loads(file.read_bytes()) for file in sorted(records.glob("*.json"))]
+    return [
+        record
+        for record in installed
+        if any((prefix / file).is_file(follow_symlinks=False) for file in record["files"])
+    ]
+
+
+def copyright_file(packages: list[Distribution], conda_packages: Iterable[dict[str, Any]] = ()) -> str:
     sections = [INTRODUCTION]
+    sections += ["\n".join(_describe_conda_package(record)) for record in conda_packages]
     for package in sorted(packages, key=lambda package: package.name.lower()):
         sections.append("\n".join(_describe(package)))
     return f"\n\n{'=' * WIDTH}\n".join(sections) + "\n"
+
+
+def _describe_conda_package(record: dict[str, Any]) -> Iterator[str]:
+    name = record["name"]
+    # License files aren't installed. They stay in micromamba's cache.
+    folder = Path(record["extracted_package_dir"], "info/licenses")
+    license_files = sorted(file for file in folder.rglob("*") if file.is_file())
+    if not license_files:
+        raise SystemExit(f"{name} has no license file, so it can't be included in the package.")
+    yield f"{name} {record['version']}"
+    yield ""
+    yield _wrap(f"License: {record['license']}")
+    for library in UNDECLARED_LIBRARIES.get(name, ()):
+        yield _wrap(f"Includes {library}")
+    for file in license_files:
+        yield ""
+        yield textwrap.indent(_license_text(file.read_text("utf-8")), "  ")
 
 
 def _describe(package: Distribution) -> Iterator[str]:
@@ -128,7 +168,7 @@ def _license_text(text: str) -> str:
             notices = re.findall(
                 r"^\s*(Copyright (?:\([cC]\) )?\d{4}(?!.*Free Software).*)", text, re.MULTILINE
             )
-            return "\n".join([*notices, f"See that file, or /usr/share/common-licenses/{name}."])
+            return "\n".join([*notices, f"See /usr/share/common-licenses/{name}."])
     return text.strip("\n").rstrip()
 
 
@@ -136,15 +176,14 @@ def _wrap(text: str) -> str:
     return textwrap.fill(text, WIDTH, subsequent_indent="  ", break_on_hyphens=False)
 
 
-def main(command: str, site_packages: str) -> None:
-    packages = list(distributions(path=[site_packages]))
+def main(command: str, *arguments: str) -> None:
     if command == "version":
-        (aspen,) = (package for package in packages if package.name == ASPEN)
         system = platform.freedesktop_os_release()
         # Debian testing and unstable have no VERSION_ID.
-        print(debian_version(aspen.version, system["ID"] + system.get("VERSION_ID", "")))
+        print(debian_version(distribution(ASPEN).version, system["ID"] + system.get("VERSION_ID", "")))
     elif command == "copyright":
-        sys.stdout.buffer.write(copyright_file(packages).encode())
+        conda_packages = bundled_conda_packages(Path(*arguments), Path(sys.prefix))
+        sys.stdout.buffer.write(copyright_file(list(distributions()), conda_packages).encode())
     else:
         raise SystemExit(__doc__)
 

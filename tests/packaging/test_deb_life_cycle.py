@@ -11,10 +11,12 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support import REPOSITORY
 from tests.support.cli.documented import blocks_for
 from tests.support.packaging.booted import Machine, booted, skip_unless_systemd_boots
 from tests.support.packaging.debian import bootstrap_debian, built_package
@@ -29,6 +31,7 @@ INSTANCE_SECRETS = "ASPEN_CLUSTER_SECRET=9d41e7a2c05b4f3e86a1d7c3b2e05f48\n"
 SETTINGS = 'init = true\nhost = "127.0.0.1"\n'
 INSTANCE_SETTINGS = f'{SETTINGS}quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
 APT_SETTINGS = 'APT::Get::Assume-Yes "true";\nAPT::Install-Recommends "false";\n'
+PYTHON = "/usr/lib/aspen/bin/python"
 OLD = "/srv/old"
 NEW = "/srv/new"
 
@@ -114,6 +117,38 @@ def test_install_needs_no_compiler(request, machine):
     assert "aspen setup" in shell(machine, install, OLD)
     assert machine.run("sh", "-c", "command -v cc || command -v gcc || command -v pip").stdout == ""
     assert "Without compiled modules" not in shell(machine, "aspen version")
+
+
+def test_bundled_python_finds_all_its_libraries(machine):
+    script = """
+import importlib, pathlib, sys, zoneinfo
+for file in pathlib.Path(sys.prefix).glob("lib/python*/lib-dynload/*.so"):
+    importlib.import_module(file.name.partition(".")[0])
+zoneinfo.ZoneInfo("Europe/Berlin")
+"""
+    machine.do(PYTHON, "-c", script)
+
+
+def test_bundled_python_ignores_the_packages_of_the_user(machine):
+    assert machine.do(PYTHON, "-c", "import site; print(site.ENABLE_USER_SITE)") == "False"
+
+
+def test_only_the_cas_of_the_system_are_trusted(machine):
+    script = "import certifi, ssl; print(certifi.where(), *ssl.get_default_verify_paths()[:2])"
+    trusted = machine.block(f"realpath $({PYTHON} -c '{script}')")
+    assert set(trusted.split()) == {"/etc/ssl/certs/ca-certificates.crt", "/etc/ssl/certs"}
+
+
+def test_no_path_of_the_build_remains(machine):
+    paths = ["-e", f"{REPOSITORY}/", "-e", f"{sys.base_prefix}/lib"]
+    assert machine.run("grep", "-rlF", *paths, "/usr/lib/aspen", "/usr/bin/aspen").stdout == ""
+
+
+def test_copyright_covers_the_bundled_python(machine):
+    text = machine.do("cat", "/usr/share/doc/aspen/copyright")
+    names = set(re.findall(r"^=+\n(\S+) \d", text, re.MULTILINE))
+    assert names >= {"python", "openssl", "libexpat", "libmpdec", "aioquic"}
+    assert not names & {"pip", "tk", "ca-certificates"}
 
 
 def test_unconfigured_node_is_not_started(machine):

@@ -182,7 +182,7 @@ def test_the_remedies_for_mistakes_work(lab, boot):
     assert 'host = "10.0.0.2"' in first.block("aspen setup --dry-run")
     assert first.block(FILES) == supplied
 
-    first.block("systemd-run --unit other --service-type exec python3.11 -m http.server 8080")
+    first.block("systemd-run --unit other --service-type exec /usr/lib/aspen/bin/python -m http.server 8080")
     wait_until(lambda: ":8080" in first.block("ss -ltn"), "another program has the port")
     assert "choose another http_addr" in refusal(first, f"--origin {ORIGIN}")
     first.systemctl("stop other")

@@ -1,4 +1,4 @@
-"""Tests how the install scripts call pip, uv and apt-get, which are replaced by stubs."""
+"""Tests the install scripts. pip, uv and apt-get are replaced by stubs."""
 
 import os
 import shutil
@@ -6,7 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.support.cli.documented import ROOT
+from tests.support.cli.documented import ROOT, blocks_for
+from tests.support.network_namespace import machine_network
+from tests.support.programs import needs
 
 STUBS = {
     "pip": '[ $1 != config ] || exec echo "$SETTINGS"\necho "pip $*"\ncase $* in *" uv") exit $NO_UV;; esac',
@@ -85,3 +87,16 @@ def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_pa
     )
     last_line = run("test-programs.sh", FAILS="100")[-1]
     assert last_line == "Some packages could not be installed; tests that need them are skipped."
+
+
+@pytest.mark.slow
+@needs("micromamba")
+def test_documented_python(request, tmp_path):
+    (script,) = blocks_for(request)["how-to/install.md"]
+    script = script.replace("/opt", str(tmp_path)).replace("/usr/local/bin", str(tmp_path / "bin"))
+    (tmp_path / "bin").mkdir()
+    with machine_network():
+        subprocess.run(["bash", "-ec", script * 2], cwd=ROOT, check=True)  # The second time is an update.
+    probe = "import ensurepip, os, ssl; print(*map(os.path.realpath, ssl.get_default_verify_paths()[:2]))"
+    trusted = subprocess.check_output([tmp_path / "bin/python3.15", "-c", probe], env={}, text=True)
+    assert trusted.split() == ["/etc/ssl/certs/ca-certificates.crt", "/etc/ssl/certs"]
