@@ -199,7 +199,7 @@ test-deb: deb $(VENV)/.installed-test
 	$(BIN)/python -m pytest --nightly --exitfirst --verbose tests/packaging/test_deb_*.py $(ARGS)
 
 release:
-	@scripts/release.sh
+	@PYTHON="$(PYTHON)" scripts/release.sh
 
 $(VENV)/bin/pip:
 	@test -n "$(PYTHON)" || { echo "Aspen needs Python 3.15 or newer with venv. If it is not on the PATH, set PYTHON=…"; exit 1; }

@@ -31,14 +31,18 @@ if [[ ! -e conda/.installed ]]; then
 fi
 
 # This file system takes the place of the Dockerfile's base images, so that no image has to be pulled.
-if [[ ! -e base.tar ]]; then
+if [[ ! base.tar -nt ../../.python-version ]]; then
   echo "Building a Debian base image, which takes a few minutes."
   mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' 'Identifier: Packages' | sed -n 1p)
   [[ $mirror ]] || { echo "apt knows no Debian mirror. Run apt-get update."; exit 1; }
-  unshare --mount mmdebstrap --quiet --variant=essential \
-    --include=python3,python3-venv,python-is-python3,ca-certificates,passwd \
+  rm -rf python
+  DESTDIR=$PWD/python ../../deploy/install-python.sh /opt/python
+  unshare --mount mmdebstrap --quiet --variant=essential --include=ca-certificates,passwd \
+    --customize-hook='sync-in python/opt /opt' \
+    --customize-hook='ln -s /opt/python/bin/python /opt/python/bin/python3 "$1/usr/local/bin"' \
     bookworm base.partial.tar "deb $mirror bookworm main"
   mv base.partial.tar base.tar
+  rm -r python
 fi
 
 # The private daemon has no network, so the image is built from these files.
@@ -52,7 +56,7 @@ extras = project["optional-dependencies"]
 print(*file["build-system"]["requires"], *project["dependencies"], *extras["acme"], *extras["notifications"], sep="\n")
 EOF
   rm -rf wheels
-  ../../.venv/bin/pip download --quiet --dest wheels --python-version 3.11 --only-binary :all: \
+  ../../.venv/bin/pip download --quiet --dest wheels --only-binary :all: \
     --requirement requirements.txt --constraint ../../constraints.txt
   touch wheels/.downloaded
 fi

@@ -4,6 +4,7 @@
 # The source archive is made from the files that git tracks, and everything else is made from that archive. Aspen is
 # compiled only once: the Debian package and the image both contain the wheel. dist/ changes only if every step succeeds.
 #
+#   PYTHON             the interpreter, which must have the version in .python-version
 #   PRIVATE_DOCKER=1   use the private Docker daemon of `make test-containers`, which pulls nothing from a registry
 set -euo pipefail
 umask 022
@@ -13,7 +14,8 @@ checkout=$PWD
 work=$checkout/build/release
 files=$work/files
 unpacked=$work/unpacked
-python=/usr/bin/python3
+python_version=$(<.python-version)
+python=${PYTHON:-python$python_version}
 private_docker=${PRIVATE_DOCKER:-}
 
 fail() {
@@ -25,14 +27,17 @@ fail() {
 
 system_problems() {
   if ! grep -qsx VERSION_CODENAME=bookworm /etc/os-release; then
-    echo "this system isn't Debian 12. The wheel must match the Python and the C library of the image."
+    echo "this system isn't Debian 12. The wheel must match the C library of the image."
     return
   fi
   local missing=()
-  for package in build-essential debhelper git python3-dev python3-venv; do
+  for package in build-essential debhelper git patchelf; do
     [[ $(dpkg-query --show --showformat='${db:Status-Status}' $package 2>/dev/null) == installed ]] || missing+=("$package")
   done
   ((${#missing[@]} == 0)) || echo "some build tools are missing. Install them with: apt-get install ${missing[*]}"
+  command -v micromamba >/dev/null || echo "the Debian package needs micromamba."
+  [[ $("$python" --version 2>&1) == "Python $python_version."* ]] ||
+    echo "the wheel needs Python $python_version. Set PYTHON=…, or see docs/how-to/install.md for how to get it."
 }
 
 checkout_problems() {
@@ -40,7 +45,7 @@ checkout_problems() {
     echo "git can't read a checkout in $checkout. The version and the list of files come from git."
   elif [[ $(git rev-parse --is-shallow-repository) == true ]]; then
     echo "this clone is shallow, so the version is unknown. Run: git fetch --unshallow"
-  elif [[ $($python aspen/build.py) != *+* ]] && ! git diff --quiet HEAD; then
+  elif [[ $("$python" aspen/build.py) != *+* ]] && ! git diff --quiet HEAD; then
     echo "this commit is a release, but there are uncommitted changes. See: git status"
   fi
 }
@@ -48,7 +53,6 @@ checkout_problems() {
 docker_problems() {
   if [[ $private_docker ]]; then
     ((EUID == 0)) || echo "the private Docker daemon needs root."
-    command -v micromamba >/dev/null || echo "the private Docker daemon needs micromamba."
   elif ! command -v docker >/dev/null; then
     echo "the image needs Docker. Install it, or add PRIVATE_DOCKER=1 to use a temporary daemon."
   elif ! docker info &>/dev/null; then
@@ -57,7 +61,7 @@ docker_problems() {
 }
 
 install_tools() {
-  $python -m venv "$work/tools"
+  "$python" -m venv "$work/tools"
   "$work/tools/bin/pip" install --quiet hatchling
   if [[ $private_docker ]]; then
     make venv
@@ -122,8 +126,9 @@ step() {
 mapfile -t problems < <(system_problems; checkout_problems; docker_problems)
 ((${#problems[@]} == 0)) || fail "${problems[@]}"
 
-version=$($python aspen/build.py)
-wheel=aspen_dns-$version-cp311-cp311-linux_$(uname -m).whl
+version=$("$python" aspen/build.py)
+abi=cp${python_version/./}
+wheel=aspen_dns-$version-$abi-$abi-linux_$(uname -m).whl
 image=aspen:${version/+/-} # A tag can't contain a plus sign.
 steps_begun=0
 unset HATCH_BUILD_NO_HOOKS

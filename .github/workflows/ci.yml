@@ -33,7 +33,7 @@ jobs:
       - name: Prepare the container
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends kmod python3-dev python3-venv
+          apt-get install --yes --no-install-recommends kmod
           modprobe br_netfilter
           git config --system --add safe.directory '*'
       - uses: actions/checkout@v5
@@ -43,6 +43,15 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # Services in the tests run this Python, so it must be outside the home directories.
+      - name: Install Python
+        run: |
+          deploy/install-python.sh /opt/python
+          ln -s /opt/python/bin/python3.15 /usr/local/bin
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+          package-manager-cache: false
       - if: env.NIGHTLY != 'true'
         run: .ci/run
       - if: env.NIGHTLY == 'true'
@@ -69,16 +78,22 @@ jobs:
       - name: Prepare the container
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends \
-            build-essential ca-certificates debhelper docker.io git python3-dev python3-venv
+          apt-get install --yes --no-install-recommends build-essential ca-certificates debhelper docker.io git patchelf
           git config --system --add safe.directory '*'
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Python
+        run: |
+          deploy/install-python.sh /opt/python
+          ln -s /opt/python/bin/python3.15 /usr/local/bin
       - name: Check that the tag names this commit's version
         run: |
-          version=$(python3 -I aspen/build.py)
+          version=$(python3.15 -I aspen/build.py)
           [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "The tag is $GITHUB_REF_NAME, but the version is $version."; exit 1; }
       - run: make release
       - uses: actions/upload-artifact@v5

@@ -3,7 +3,7 @@
 # Mount a volume at /var/lib/aspen. Configure the node with ASPEN_* variables or a file (--config).
 
 # Build in the full image, because the slim image has no C compiler.
-FROM python:3.11-bookworm AS build
+FROM python:3.15-bookworm AS build
 WORKDIR /src
 ENV PIP_NO_CACHE_DIR=1 \
     PIP_DISABLE_PIP_VERSION_CHECK=1 \
@@ -19,7 +19,7 @@ ARG PACKAGE=.
 RUN python -m venv /usr/local/lib/aspen \
     && /usr/local/lib/aspen/bin/pip install "${PACKAGE}[acme,notifications]"
 
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-bookworm
 COPY --from=build /usr/local/lib/aspen /usr/local/lib/aspen
 RUN ln -s /usr/local/lib/aspen/bin/aspen /usr/local/lib/aspen/bin/aspen-node /usr/local/bin/ \
     && groupadd --gid 10001 aspen \

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 from zipfile import ZipFile
@@ -30,6 +31,7 @@ def checkout(tmp_path) -> Path:
     (folder / "scripts").mkdir(parents=True)
     (folder / "aspen").mkdir()
     shutil.copy(REPOSITORY / "scripts/release.sh", folder / "scripts")
+    shutil.copy(REPOSITORY / ".python-version", folder)
     (folder / "aspen/build.py").write_text("print('1.0.0')\n")
     (folder / "docker").symlink_to(shutil.which("false"))
     git(folder, "init", "--quiet")
@@ -38,8 +40,8 @@ def checkout(tmp_path) -> Path:
     return folder
 
 
-def refusal(checkout: Path) -> str:
-    variables = {"PATH": f"{checkout}:{os.environ['PATH']}"}
+def refusal(checkout: Path, python: str = sys.executable) -> str:
+    variables = {"PATH": f"{checkout}:{os.environ['PATH']}", "PYTHON": python}
     result = subprocess.run([checkout / "scripts/release.sh"], env=variables, capture_output=True, text=True)
     assert (result.returncode, result.stdout) == (1, "")
     assert not (checkout / "build").exists()
@@ -51,6 +53,11 @@ def test_all_problems_are_reported_at_once(checkout):
     message = refusal(checkout)
     assert "git can't read a checkout" in message
     assert "`docker info` fails" in message
+
+
+def test_python_must_be_that_of_the_image(checkout):
+    assert "needs Python" not in refusal(checkout)
+    assert "needs Python 3.15" in refusal(checkout, python="false")
 
 
 def test_release_must_be_committed(checkout):
@@ -88,5 +95,5 @@ def test_image_has_the_compiled_wheel():
         assert manifest["RepoTags"] == [f"aspen:{version.replace('+', '-')}"]
         (library,) = (name for name in wheel.namelist() if name.startswith("aspen_dns__mypyc"))
         with tarfile.open(fileobj=image.extractfile(manifest["Layers"][-2])) as program:
-            installed = program.extractfile(f"usr/local/lib/aspen/lib/python3.11/site-packages/{library}")
+            installed = program.extractfile(f"usr/local/lib/aspen/lib/python3.15/site-packages/{library}")
             assert installed.read() == wheel.read(library)

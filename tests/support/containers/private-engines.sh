@@ -83,16 +83,16 @@ start_docker() {
 # Creates substitutes for the Dockerfile's base images, and for the image that holds a pod's namespaces.
 create_base_images() {
   docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin LANG=C.UTF-8' \
-    "$programs/base.tar" python:3.11-slim-bookworm
+    "$programs/base.tar" python:3.15-slim-bookworm
   cp -r "$programs/wheels" wheels
   cat >wheels/Dockerfile <<EOF
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-bookworm
 COPY . /wheels
 ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 EOF
-  docker build --tag python:3.11-bookworm wheels
+  docker build --tag python:3.15-bookworm wheels
   docker build --tag $registry/pause:1 - <<EOF
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-bookworm
 ENTRYPOINT ["sleep", "infinity"]
 EOF
   docker push $registry/pause:1
