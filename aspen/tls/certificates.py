@@ -318,6 +318,7 @@ def make_self_signed(
         encipher_only=False,
         decipher_only=False,
     )
+    key_id = x509.SubjectKeyIdentifier.from_public_key(private_key.public_key())
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -329,6 +330,9 @@ def make_self_signed(
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)
+        # Strict clients, such as aioquic, require these even of a self-signed certificate.
+        .add_extension(key_id, critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
     )
     for extension in critical:

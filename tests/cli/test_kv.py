@@ -477,9 +477,10 @@ def test_sync_client(addr):
 
 def test_sync_client_handles_fork_and_exit_without_close(addr):
     script = f"""
-import os
+import os, warnings
 from aspen.client.sync import SyncClient
 
+warnings.filterwarnings("ignore", ".*multi-threaded.*fork")  # Python warns of any thread.
 client = SyncClient("{addr}")
 client.put(b"sync/k", b"1")
 if not os.fork():

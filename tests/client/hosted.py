@@ -21,7 +21,7 @@ from aspen.client.sync import Counter, Lock, Services, Session, SyncClient  # no
 from aspen.errors import ClientNotFound  # noqa: E402
 
 warnings.simplefilter("error", ResourceWarning)
-warnings.filterwarnings("ignore", ".*multi-threaded.*fork")  # Python 3.12 warns of any thread.
+warnings.filterwarnings("ignore", ".*multi-threaded.*fork")  # Python warns of any thread.
 warnings.filterwarnings("ignore", "Monkey-patching ssl")
 client = SyncClient(URL)
 client.put(MODE, "1")

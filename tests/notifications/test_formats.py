@@ -13,8 +13,6 @@ from aspen.notifications.sender import Job
 from tests.notifications.examples import problem
 from tests.support.e2e.ports import free_port
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it.
-
 NAME = "<b>x</b> [a](b) *c* @everyone <!channel> <@U1> zone@view\r\nBcc: other@example.com"
 MESSAGE = compose(Update([problem(NAME)], [], Record({b"key": None})), NAME)
 

@@ -13,8 +13,6 @@ from tests.support.e2e.ports import free_port
 from tests.support.programs import needs
 from tests.support.receivers import GONE, HOST, SECRET, PrivateCa, running_webhook
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it.
-
 MESSAGE = compose_test("ns1")
 
 

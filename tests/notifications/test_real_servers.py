@@ -24,7 +24,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.nightly,
     pytest.mark.timeout(600),
-    pytest.mark.filterwarnings("ignore:'imghdr' is deprecated"),  # Apprise imports it.
     needs("ntfy", "openssl"),
 ]
 

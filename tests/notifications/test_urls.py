@@ -6,8 +6,6 @@ from aspen.notifications import worker
 from aspen.notifications.sender import Job
 from tests.support.receivers import SECRET
 
-pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated")  # Apprise imports it.
-
 ADDRESSES = "from=aspen@example.com&to=ops@example.com"
 
 

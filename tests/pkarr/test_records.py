@@ -116,6 +116,7 @@ def test_ttl_and_class_are_optional_and_duplicates_are_dropped():
         ("@ HTTPS 1 . port=1 port=2", "given twice"),
         ("@ LOC nowhere", "'nowhere' is not valid LOC data"),
         ("@ DS 1 8 2 xyz", "an even number of hexadecimal digits"),
+        ("@ DS 1 8 2 abc", "an even number of hexadecimal digits"),
         ("@ OPENPGPKEY !", "not base64"),
     ],
 )

@@ -207,7 +207,7 @@ _ERROR_REWRITES: Final = (
     (r"expecting an identifier|expecting a string|Text input ended unexpectedly", "a field is missing"),
     (r"expecting an integer", "a number is missing"),
     (r"DNS TTL value is not well-formed", "a time is not well-formed"),
-    (r"Odd-length string|non-hexadecimal number found.*", "expected an even number of hexadecimal digits"),
+    (r"Odd number of hex.*|[Nn]on-hexadecimal .*", "expected an even number of hexadecimal digits"),
     (r"Only base64 data is allowed|Incorrect padding|Invalid base64.*", "not base64"),
     (r"generic rdata does not start with .*", r"generic data must be written as \\# length hex"),
     (r"duplicate key .*", "a parameter is given twice"),
