@@ -276,7 +276,7 @@ async def test_4_2_late_fin_may_follow_the_next_query(start):
             await client.ping()
         client.quic.send_stream_data(4, QUERY, True)
         client.quic.send_stream_data(0, b"", True)
-        client.quic._streams_queue.sort(key=lambda stream: -stream.stream_id)  # their order in the packet
+        assert list(client.quic._streams_queue) == [4, 0]  # their order in the packet
         client.transmit()
         assert (await client.reply(4)).answer
         assert (await client.ask(8)).answer
