@@ -82,6 +82,7 @@ def extract(commit: str, into: Path) -> None:
     with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, "--", ":!tests"))) as tar:
         tar.extractall(into)
     shutil.copytree(LIBRARIES, into, dirs_exist_ok=True)
+    shutil.copy(REPOSITORY / "tests/support/released/missing_names.py", into / "sitecustomize.py")
     compileall.compile_dir(into, quiet=1)  # otherwise, each node that starts would compile it
 
 
