@@ -6,6 +6,7 @@ cd "$(dirname "$0")/.."
 
 [[ $EUID -eq 0 ]] || { echo "Private daemons need root. To use your own, see docs/contributing.md."; exit 1; }
 scripts/test-programs.sh mmdebstrap iptables conntrack
+checkout=$PWD
 mkdir -p build/containers
 cd build/containers
 
@@ -48,7 +49,7 @@ fi
 # The private daemon has no network, so the image is built from these files.
 if [[ ! wheels/.downloaded -nt ../../constraints.txt || ! wheels/.downloaded -nt ../../pyproject.toml ]]; then
   echo "Downloading the Python packages of the image."
-  ../../.venv/bin/python - >requirements.txt <<'EOF'
+  "$checkout/.venv/bin/python" - >requirements.txt <<'EOF'
 import pathlib, tomllib
 file = tomllib.loads(pathlib.Path("../../pyproject.toml").read_text())
 project = file["project"]
@@ -56,7 +57,7 @@ extras = project["optional-dependencies"]
 print(*file["build-system"]["requires"], *project["dependencies"], *extras["acme"], *extras["notifications"], sep="\n")
 EOF
   rm -rf wheels
-  ../../.venv/bin/pip download --quiet --dest wheels --only-binary :all: \
+  "$checkout/.venv/bin/pip" download --quiet --dest wheels --only-binary :all: \
     --requirement requirements.txt --constraint ../../constraints.txt
   touch wheels/.downloaded
 fi

@@ -68,7 +68,8 @@ stage_program() {
     fail "the modules were not compiled. Check that the C compiler, ${CC:-gcc}, works."
   # Remove the paths of this machine. The linker records the library folder of the Python that compiled the modules.
   rm "$site_packages"/aspen_dns-*.dist-info/direct_url.json
-  find "$site_packages"/aspen* -name '*.so' -exec patchelf --remove-rpath {} +
+  # Only the first call erases the text, and only the second removes the entry.
+  find "$site_packages"/aspen* -name '*.so' -exec patchelf --set-rpath '' {} \; -exec patchelf --remove-rpath {} \;
   for command in aspen aspen-node; do
     # pip writes a preamble of three lines if the path is long or has a space.
     sed -i -e "1c#!$home/bin/python" -e "2,3{/^'/d}" "$stage$home/bin/$command"
