@@ -156,7 +156,7 @@ def test_three_commands_make_a_cluster(request, site):
     install = block_with("install.md", "make install").strip()
     assert without_comments(*documented["README.md"]) == [install, create, joins[0]]
     # On a terminal, enter the origin, and accept the other proposals.
-    answers = f"\n\n{ORIGIN}\n\n"
+    answers = f"\n\n{ORIGIN}\n\n\n"
     printed = shell(
         site.first, f"printf '{answers}' | script --quiet --return --command '{create}' /dev/null"
     )
