@@ -125,7 +125,7 @@ GATE: Final = (
     Stage("findings", "bash -ex tests/findings.txt", (*_PRODUCT, "tests")),
     Stage(
         "release",
-        "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper python3-dev && "
+        "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper patchelf && "
         "scripts/iroh-endpoint.sh && "
         'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
         (".",),  # The source archive contains every file.

@@ -2,6 +2,7 @@
 
 import atexit
 import gc
+import os
 from typing import Final
 
 from aspen.base.deferred import deferring
@@ -11,6 +12,8 @@ _GC_THRESHOLD: Final = 100_000
 
 
 def _prepare() -> None:
+    # A Python that brings its own OpenSSL, as conda's does, would otherwise ignore the system's trust store.
+    os.environ.setdefault("SSL_CERT_DIR", "/etc/ssl/certs")
     gc.set_threshold(_GC_THRESHOLD)
     atexit.register(gc.freeze)  # Otherwise, Python traverses all objects several times as it exits.
     with deferring("bz2", "ipaddress", "lzma", "shellingham", "subprocess", "textwrap", "tokenize"):

@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import ssl
 import subprocess
 import sys
 import sysconfig
@@ -122,16 +121,6 @@ def _make_install(into: Path) -> None:
     if result.returncode and "connection" in result.stderr.lower():
         pytest.skip("no network to build the package")
     assert result.returncode == 0, result.stdout + result.stderr
-    _trust_system_cas(into)
-
-
-def _trust_system_cas(root: Path) -> None:
-    """If the tests' Python has its own list of CAs, replace it as deploy/install-python.sh does."""
-    ca_file = Path(ssl.get_default_verify_paths().openssl_cafile)
-    if ca_file.is_relative_to(sys.base_prefix):
-        link = root / ca_file.relative_to("/")
-        link.parent.mkdir(parents=True, exist_ok=True)
-        link.symlink_to("/etc/ssl/certs/ca-certificates.crt")
 
 
 def make(target: str, *arguments: str) -> subprocess.CompletedProcess[str]:
