@@ -60,7 +60,7 @@ def describe() -> str:
     """Return the version, followed by a hint if the compiled modules are missing."""
     if find_spec("aspen_dns__mypyc") is not None:
         return f"aspen {version()}"
-    hint = "Debian: apt-get install gcc python3-dev, then install Aspen again"
+    hint = "install a C compiler and the headers of this Python, then install Aspen again"
     if _is_checkout():
         hint = "`make install` compiles them"
     return f"aspen {version()}\nWithout compiled modules, Aspen needs up to a third more CPU time ({hint})."
