@@ -148,7 +148,8 @@ def test_online_signing_is_enabled_and_disabled(single):
 def enter_shifted(hours: int) -> None:
     """Shift the node's clock, and let a new leader continue the rollover after 2 seconds instead of 10."""
     shift_clock(hours * HOUR_S)
-    with_limits(DNSSEC_FIRST_SCAN_MS=1_000)()
+    # The first rollover run can precede the renewal that it needs, and the next is usually a minute later.
+    with_limits(DNSSEC_FIRST_SCAN_MS=1_000, DNSSEC_ROLLOVER_MS=10_000)()
 
 
 def test_rollover_survives_leader_failures(tmp_path):
