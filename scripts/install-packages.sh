@@ -7,6 +7,8 @@ set -euo pipefail
 
 venv=$1
 shift
+"$venv/bin/python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' ||
+  { echo "$venv has a Python older than 3.15. Run \`make clean\`, and try again." >&2; exit 1; }
 constraints=${CONSTRAINTS:-"$(cd "$(dirname "$0")/.." && pwd)/constraints.txt"}
 export PIP_CONSTRAINT=$constraints PIP_BUILD_CONSTRAINT=$constraints PIP_DISABLE_PIP_VERSION_CHECK=1
 # Editable installs are not compiled, so skip the build hook and its dependencies.

@@ -48,6 +48,11 @@ jobs:
         run: |
           deploy/install-python.sh /opt/python
           ln -s /opt/python/bin/python3.15 /usr/local/bin
+      # The fault tests compile C23 with `cc`, and Debian's GCC is too old for that.
+      - name: Install GCC
+        run: |
+          micromamba create --quiet --yes --prefix /opt/gcc --override-channels --channel conda-forge gcc=16
+          ln -s /opt/gcc/bin/gcc /usr/local/bin/cc
       - uses: actions/setup-node@v5
         with:
           node-version: 26

@@ -37,6 +37,7 @@ def checkout(tmp_path_factory):
         shutil.copytree(ROOT, machine.home, ignore=ignored, dirs_exist_ok=True)
         machine.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
         machine.run("touch .venv/{.installed,.installed-test,.test-programs}")
+        machine.run("mkdir -p build/released-libraries && touch build/released-libraries/.installed")
         yield machine
 
 

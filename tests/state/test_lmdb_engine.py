@@ -15,8 +15,6 @@ from tests.support.state.stores import opened
 
 CREATE = "import sys; from aspen.state.store.environment import Store; Store.open(sys.argv[1]).close()"
 
-two_engines = pytest.mark.skipif(not hasattr(lmdb.Environment, "lib_version"), reason="needs py-lmdb 3")
-
 
 @pytest.fixture
 def data_of_lmdb_1(tmp_path):
@@ -32,19 +30,16 @@ async def warns_at_start(data_dir):
     return "store_syncs_each_write" in [entry["event"] for entry in logs]
 
 
-@two_engines
 def test_new_store_ignores_the_default_engine(tmp_path):
     environment = os.environ | {"LMDB_DEFAULT_LIB_VERSION": "1"}
     subprocess.run([sys.executable, "-c", CREATE, tmp_path], env=environment, timeout=120, check=True)
     assert (tmp_path / "state-1/root").exists()
 
 
-@two_engines
 async def test_store_in_another_format_works_with_a_warning(data_of_lmdb_1):
     assert await warns_at_start(data_of_lmdb_1)
 
 
-@two_engines
 async def test_compaction_converts_the_format(data_of_lmdb_1):
     await warns_at_start(data_of_lmdb_1)
     compact(data_of_lmdb_1)

@@ -455,7 +455,7 @@ def _lmdb_0_9_options() -> dict[str, Any]:
     """Return the argument of `lmdb.open` that selects LMDB 0.9, if py-lmdb offers that choice."""
     try:
         lmdb.version(lib_version=0)
-    except TypeError, lmdb.Error:  # py-lmdb is older, or was built against a different LMDB.
+    except lmdb.Error:  # py-lmdb was built against a different LMDB.
         return {}
     return {"lib_version": 0}
 
