@@ -11,6 +11,7 @@ from tests.support.network_namespace import machine_network
 from tests.support.programs import needs
 
 STUBS = {
+    "python": "exit $TOO_OLD",
     "pip": '[ $1 != config ] || exec echo "$SETTINGS"\necho "pip $*"\ncase $* in *" uv") exit $NO_UV;; esac',
     "uv": 'echo "uv $*"\nenv | grep -E "^(PIP_CONSTRAINT|SSL_CERT_FILE|UV_.*)=" | sort\nexit $FAILS',
     "apt-get": 'echo "apt-get $*" >>"$(dirname "$0")/asked"\nexit $FAILS',
@@ -35,6 +36,12 @@ def run(tmp_path):
         return subprocess.check_output(command, env=environment, text=True).splitlines()
 
     return lines
+
+
+def test_environment_with_an_older_python_is_refused(run, capfd):
+    with pytest.raises(subprocess.CalledProcessError):
+        run("install-packages.sh", TOO_OLD="1")
+    assert "make clean" in capfd.readouterr().err
 
 
 def test_uv_gets_the_pip_settings(run, tmp_path):
