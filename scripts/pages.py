@@ -48,9 +48,10 @@ from manual_page import (
 )
 from page_format import code_list, link, table
 
+import aspen.client
 from aspen import api, deterministic, errors
 from aspen.cli.node.run import run
-from aspen.client import Client, NodeClient, Session, exports, sync
+from aspen.client import Client, HealthCheck, NodeClient, ServiceInstance, Session, sync
 from aspen.client.calls import KvCalls
 from aspen.config import (
     FROM_PROFILE,
@@ -326,11 +327,10 @@ LISTED_METHODS: Final = {
 NEVER_CONSTRUCTED: Final = (Node, deterministic.DeterministicMember, *SYNC_RESULTS)
 """Programs receive objects of these classes, but never construct one."""
 
-CLIENT_RECORDS: Final = {value for value in vars(exports).values() if isinstance(value, msgspec.StructMeta)}
-RESULTS: Final = {*CLIENT_RECORDS, api.ClusterState, api.PtrOffer} - {
-    api.CheckConfig,
-    exports.ServiceInstance,
+CLIENT_RECORDS: Final = {
+    value for _, value in inspect.getmembers(aspen.client) if isinstance(value, msgspec.StructMeta)
 }
+RESULTS: Final = {*CLIENT_RECORDS, api.ClusterState, api.PtrOffer} - {api.CheckConfig, ServiceInstance}
 """The records that programs only receive, so that their defaults don't matter."""
 
 PUBLIC_ERRORS: Final = (
@@ -353,7 +353,7 @@ PUBLIC_ERRORS: Final = (
 
 def python_page(page: str) -> str:
     """Return the Python API page with an up-to-date reference below its introduction."""
-    client_objects = _public_objects(exports, first=CLIENT_CLASSES)
+    client_objects = _public_objects(aspen.client, first=CLIENT_CLASSES)
     client_objects.remove(sync.SyncClient)
     packages = {
         "aspen.client": client_objects,
@@ -700,7 +700,7 @@ def _blocking_annotation(annotation: Any, function: Any, imports: Imports) -> An
             continue
         # A type alias doesn't record its module. All but one are defined next to `KvCalls`.
         is_alias = getattr(namespace[name], "__name__", None) != name
-        neighbor = exports.HealthCheck if name == "Checks" else KvCalls
+        neighbor = HealthCheck if name == "Checks" else KvCalls
         imports[(neighbor if is_alias else namespace[name]).__module__].add(name)
     return _Verbatim(text)
 

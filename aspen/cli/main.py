@@ -3,12 +3,23 @@
 import atexit
 import gc
 import os
+import sys
 from typing import Final
-
-from aspen.base.deferred import deferring
 
 _GC_THRESHOLD: Final = 100_000
 """Allocations between garbage collections. A short command makes fewer, so it never collects."""
+
+_SHORT_COMMANDS: Final = frozenset(
+    {"forward", "grant", "health", "kv", "record", "search", "service", "status", "token", "view", "zone"}
+)
+"""Words of the commands whose time goes mostly to imports, and which therefore import lazily. A command that
+switches to another user can't, because that user may be unable to read Python's files."""
+
+_LONG_COMMANDS: Final = frozenset({"dev", "lock", "node", "register", "relay", "watch"})
+"""Words of the commands that may outlive an upgrade of the package, after which a lazy import would mix two
+versions. They win wherever they are on the command line, because a false match only costs time."""
+
+_LAZY_PACKAGES: Final = ("aspen.base", "aspen.cli", "aspen.client", "aspen.operations", "msgspec", "typer")
 
 
 def _prepare() -> None:
@@ -16,13 +27,21 @@ def _prepare() -> None:
     os.environ.setdefault("SSL_CERT_DIR", "/etc/ssl/certs")
     gc.set_threshold(_GC_THRESHOLD)
     atexit.register(gc.freeze)  # Otherwise, Python traverses all objects several times as it exits.
-    with deferring("bz2", "ipaddress", "lzma", "shellingham", "subprocess", "textwrap", "tokenize"):
-        import msgspec  # noqa: F401
-        import typer  # noqa: F401
+
+
+def _may_be_lazy(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:
+    """Whether a module's imports may wait for their first use. Other modules may rely on side effects."""
+    if importer is None or importer == "aspen.client.connection":  # It imports inside `deferring`.
+        return False
+    return importer.partition(".")[0] in sys.stdlib_module_names or importer.startswith(_LAZY_PACKAGES)
 
 
 def main() -> None:
     _prepare()
+    words = set(sys.argv[1:])
+    if words & _SHORT_COMMANDS and not words & _LONG_COMMANDS:
+        sys.set_lazy_imports_filter(_may_be_lazy)
+        sys.set_lazy_imports("all")
     from aspen.cli.root import app, run_command
 
     run_command(app, "aspen")

@@ -338,8 +338,36 @@ finally:
 """
     printed = set(subprocess.check_output([sys.executable, "-c", script], text=True).split())
     assert "http.client" in printed
-    unused = "bz2 calendar importlib.metadata lzma random shellingham ssl subprocess aspen.cli.record"
+    unused = (
+        "bz2 calendar difflib importlib.metadata lzma random shellingham shutil ssl subprocess traceback "
+        "aspen.cli.record aspen.operations.zones"
+    )
     assert printed & {"collected", *unused.split()} == set()
+
+
+@pytest.mark.parametrize(
+    ("line", "mode"),
+    [
+        ("kv get", "all"),
+        ("--json cluster status", "all"),
+        ("node run --data-dir zone", "normal"),
+        ("dev", "normal"),
+        ("relay", "normal"),
+        ("kv watch", "normal"),
+        ("setup", "normal"),
+    ],
+)
+def test_only_short_commands_import_lazily(line, mode):
+    script = """
+import sys
+from aspen.cli.main import main
+try:
+    main()
+finally:
+    print(sys.get_lazy_imports())
+"""
+    printed = subprocess.check_output([sys.executable, "-c", script, *line.split(), "--help"], text=True)
+    assert printed.splitlines()[-1] == mode
 
 
 @pytest.mark.parametrize("line", ["import a.test -", "export a.test", "secondary a.test --primary 127.0.0.1"])

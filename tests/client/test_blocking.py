@@ -62,10 +62,9 @@ def public_names(thing):
 
 
 def test_every_asyncio_class_has_a_blocking_one_with_all_of_its_names():
-    aspen.client.Client  # noqa: B018  This loads the package's names.
     with_coroutines = {
         name: kind
-        for name, kind in vars(aspen.client).items()
+        for name, kind in inspect.getmembers(aspen.client)
         if inspect.isclass(kind) and inspect.getmembers(kind, inspect.iscoroutinefunction)
     }
     del with_coroutines["NodeClient"]  # The administrative client exists only for asyncio.
