@@ -10,7 +10,25 @@ _GC_THRESHOLD: Final = 100_000
 """Allocations between garbage collections. A short command makes fewer, so it never collects."""
 
 _SHORT_COMMANDS: Final = frozenset(
-    {"forward", "grant", "health", "kv", "record", "search", "service", "status", "token", "view", "zone"}
+    {
+        "--help",
+        "audit",
+        "dig",
+        "forward",
+        "grant",
+        "health",
+        "kv",
+        "peers",
+        "problems",
+        "record",
+        "search",
+        "service",
+        "status",
+        "token",
+        "version",
+        "view",
+        "zone",
+    }
 )
 """Words of the commands whose time goes mostly to imports, and which therefore import lazily. A command that
 switches to another user can't, because that user may be unable to read Python's files."""

@@ -366,8 +366,9 @@ try:
 finally:
     print(sys.get_lazy_imports())
 """
-    printed = subprocess.check_output([sys.executable, "-c", script, *line.split(), "--help"], text=True)
-    assert printed.splitlines()[-1] == mode
+    command = [sys.executable, "-c", script, *line.split(), "--unknown"]  # The option keeps it from running.
+    completed = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (completed.returncode, completed.stdout.strip()) == (2, mode)
 
 
 @pytest.mark.parametrize("line", ["import a.test -", "export a.test", "secondary a.test --primary 127.0.0.1"])
