@@ -47,6 +47,10 @@ def bench(folder: Path, zones: int, records: int, runs: int) -> None:
             seconds("apply", folder / "exported", "--prune", "--dry-run", "--exit-code") for _ in range(runs)
         ]
         print(f"bench: apply_empty_plan_s aspen={median(plans_s):.2f}")
+        with (folder / "exported/zones/zone0.test.zone").open("a") as file:
+            file.write("new A 192.0.2.1\n")
+        plans_s = [seconds("apply", folder / "exported", "--dry-run") for _ in range(runs)]
+        print(f"bench: apply_one_record_plan_s aspen={median(plans_s):.2f}")
 
 
 def main() -> int:

@@ -5,7 +5,7 @@
         report = await apply(client, Path("dns"), dry_run=True)
 
 `directory` and `cluster` each read a description, `core.plan` derives the steps between two of them,
-`rehearsal` tries them in memory, `findings` collects their warnings, and `steps` makes one step.
+`dry_run` has a node try them, and `steps` makes one step.
 """
 
 from aspen.apply.applying import apply, validate

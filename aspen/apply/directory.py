@@ -142,7 +142,8 @@ class Directory:
         elif (kind, name) in self._tables:
             self._note(self._tables[kind, name] + key, reason)
         else:
-            self.mistakes.append(f"{self.path / FILE_NAME}: {kind} {name}: {reason}")
+            subject = f"{kind} {name}: " if name else ""
+            self.mistakes.append(f"{self.path / FILE_NAME}: {subject}{reason}")
 
     def raise_mistakes(self) -> None:
         if self.mistakes:

@@ -16,7 +16,7 @@ import msgspec
 from aspen.apply.core.description import Forward, Grant, Kind, Token, TsigKey, layer_name
 from aspen.base.token_secrets import parse_secret
 from aspen.checks.core.config import validate_config
-from aspen.client.calls import NodeCalls
+from aspen.client.calls import Json, NodeCalls
 from aspen.client.services import Services
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_to_text
@@ -28,6 +28,7 @@ from aspen.http.grants import GrantedAccess, check_subject, validate_access
 from aspen.http.permissions import ALL_ZONES, check_self_contained, validate_permissions
 from aspen.http.tokens import check_expiry, check_token_name
 from aspen.limits import TSIG_SECRET_MIN_BYTES
+from aspen.operations import checks
 from aspen.operations.checks import CheckConfig
 from aspen.operations.registry import parse_service
 from aspen.zones.forwarding.admin import parse_rule
@@ -120,7 +121,7 @@ class _Checks(ObjectKind[CheckConfig]):
     example = CheckConfig("https://example.com/", ("192.0.2.254",))
 
     def normalize(self, name: str, value: CheckConfig) -> tuple[str, CheckConfig]:
-        # Only the node knows whether local addresses are allowed, so a dry run follows.
+        # Only the node knows whether local addresses are allowed, so its plan checks that.
         return parse_service(name), validate_config(value, allow_local=True)
 
     async def read_all(self, client: NodeCalls) -> dict[str, CheckConfig]:
@@ -136,10 +137,10 @@ class _Checks(ObjectKind[CheckConfig]):
     async def put(
         self, client: NodeCalls, name: str, value: CheckConfig, secret: str, *, exists: bool
     ) -> object:
-        return await Services(client).check(name, value)
+        return await client.perform(checks.PUT, Json, name, body=value)
 
     async def delete(self, client: NodeCalls, name: str) -> object:
-        return await Services(client).uncheck(name)
+        return await client.perform(checks.REMOVE, Json, name)
 
 
 class _Grants(ObjectKind[Grant]):

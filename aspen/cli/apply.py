@@ -86,15 +86,12 @@ def apply(
         return
     if exit_code and not dry_run:
         raise InputError("--exit-code applies only together with --dry-run")
-    shown_warnings = 0
 
     def show_plan(plan: ApplyReport) -> None:
-        nonlocal shown_warnings
         if not nodes.as_json:
             _print_plan(nodes, plan)
         # With --strict, the error lists the new ones.
         _warn(nodes, [text for text in plan.warnings if not (strict and text in plan.new_warnings)])
-        shown_warnings = len(plan.warnings)
 
     report = nodes.call_async(
         lambda client: aspen.apply.apply(
@@ -110,7 +107,8 @@ def apply(
             progress=_Progress(nodes),
         )
     )
-    _warn(nodes, report.warnings[shown_warnings:])
+    for text in () if nodes.as_json else report.notes:
+        nodes.note(printable(text))
     steps = _count(len(report.steps), "step")
     outcome = f"Dry run: {steps} planned, nothing was changed." if dry_run else f"Applied {steps}."
     if not report.steps:

@@ -53,6 +53,7 @@ from aspen.node.metrics import NodeMetrics
 from aspen.node.network import Network, TcpPort
 from aspen.node.notifications import NodeNotifications
 from aspen.node.pkarr import Pkarr, PkarrDiscovery
+from aspen.node.plans import Plans
 from aspen.node.problems import NodeProblems
 from aspen.node.profiles import NodeProfiles
 from aspen.node.queries import NodeQueries
@@ -203,6 +204,7 @@ class Node(NodeBase):
             self.aliases,
             Zones(self, dns, self.aliases.reader, kv),
             forward_rules,
+            Plans(self, http.server, dns, forward_rules, checks.admin),
             NodeAudit(self),
             tls,
             pkarr.dht,

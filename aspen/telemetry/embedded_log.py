@@ -18,7 +18,7 @@ import structlog
 from structlog.typing import EventDict, WrappedLogger
 
 from aspen.config import LogFormat, LogLevel
-from aspen.telemetry.logs import create_renderer, create_timestamper, redact_event
+from aspen.telemetry.logs import create_renderer, create_timestamper, drop_if_muted, redact_event
 
 _ROOT: Final = "aspen"
 _LEVELS: Final = logging.getLevelNamesMapping()
@@ -46,6 +46,7 @@ class _Diversion:
     def __call__(self, source: WrappedLogger, method: str, event: EventDict) -> EventDict:
         if not isinstance(source, _AspenLogger):
             return event
+        drop_if_muted(source, method, event)
         logger = logging.getLogger(source.name)
         level = _LEVELS["ERROR" if method == "exception" else method.upper()]
         if logger.hasHandlers():
@@ -91,10 +92,10 @@ def _format_message(fields: EventDict) -> str:
 _DIVERSION: Final = _Diversion()
 
 
-def divert_log(log_format: LogFormat, log_level: LogLevel) -> None:
+def divert_log(log_format: LogFormat | None = None, log_level: LogLevel | None = None) -> None:
     """Divert Aspen's entries, unless structlog is configured. The arguments apply to standard error."""
-    _DIVERSION.log_format = log_format
-    _DIVERSION.log_level = log_level
+    _DIVERSION.log_format = log_format or _DIVERSION.log_format
+    _DIVERSION.log_level = log_level or _DIVERSION.log_level
     processors = structlog.get_config()["processors"]
     if structlog.is_configured() or _DIVERSION in processors:
         return

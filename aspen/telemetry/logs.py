@@ -13,7 +13,9 @@ import json
 import logging
 import re
 import sys
-from collections.abc import Iterable, Mapping, MutableMapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -173,6 +175,24 @@ def create_renderer(log_format: LogFormat) -> structlog.typing.Processor:
     return structlog.processors.JSONRenderer(default=str)
 
 
+_IS_MUTED: Final = ContextVar("aspen_muted", default=False)
+
+
+@contextmanager
+def muted() -> Iterator[None]:
+    """Drop the entries of the current task, which only pretends to change something."""
+    with _IS_MUTED.set(True):
+        yield
+
+
+def drop_if_muted(
+    _logger: object, _method: str, event: structlog.typing.EventDict
+) -> structlog.typing.EventDict:
+    if _IS_MUTED.get():
+        raise structlog.DropEvent
+    return event
+
+
 def configure(log_format: LogFormat, level: LogLevel) -> None:
     """Configure structlog and the standard library's logging. Call this once, when the process starts."""
     shared_processors: list[structlog.typing.Processor] = [
@@ -204,6 +224,7 @@ def configure(log_format: LogFormat, level: LogLevel) -> None:
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
+            drop_if_muted,
             structlog.stdlib.PositionalArgumentsFormatter(),
             *shared_processors,
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,

@@ -251,9 +251,9 @@ async def test_mistakes_that_depend_on_the_cluster_are_found_before_any_change(s
     with pytest.raises(ConfigError) as raised:
         await site.apply()
     places = sorted(Path(problem.partition(":")[0]).name for problem in raised.value.problems)
-    assert places == ["a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6, 7))]
-    site.write(VIEW + ZONE)
-    with pytest.raises(ConfigError, match=r"a\.zone, line 4: .* itself"):
+    assert places == ["a.zone, line 5", *(f"dns.toml, line {n}" for n in (11, 3, 6))]
+    site.write(VIEW + ZONE + '[checks.web]\ncheck = "tcp:5399"\naddresses = ["127.0.0.1"]')
+    with pytest.raises(ConfigError, match=r"(?s)a\.zone, line 4: .* itself.*dns\.toml, line 5: checks\.web"):
         await site.apply(publish=True)
     assert await site.zones.views() == []
 
@@ -331,7 +331,7 @@ async def test_a_rule_that_points_at_the_cluster_is_found_before_any_change(site
     reader = await site.client.token_put("reader", {"read": ["zone:*"]})
     async with NodeClient(url_of(site.node), token=reader["token"]) as client:
         report = await apply(client, site.path, dry_run=True)
-    assert report.warnings == ["this token may not check whether forwarding rules point at the cluster"]
+    assert report.warnings[0] == "this token may not check whether forwarding rules point at the cluster"
 
 
 async def test_a_private_export_needs_publish(site: Site) -> None:
@@ -408,7 +408,7 @@ async def test_only_a_new_target_lets_an_alias_publish(site: Site, file: str, la
         await site.converge()
         findings = (await site.zones.check(layer))["findings"]
         rules = {each["rule"] for each in findings} & {"alias-private", "alias-publishes"}
-        return any("will publish addresses from b.test." in text for text in warnings), rules
+        return any("publishes addresses from b.test." in text for text in warnings), rules
 
     head = (HEAD if file == "a" else "") + "*.c CNAME db.b.test.\nd DNAME b.test.\n"
     public = two_views(1, 2) + ZONE + VARIANT

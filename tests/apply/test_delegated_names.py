@@ -3,7 +3,7 @@
 import pytest
 
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
-from tests.apply.test_rehearsal import CHILD, PRIVATE, SIGNED
+from tests.apply.test_refusals import CHILD, PRIVATE, SIGNED
 
 __all__ = ["site"]
 

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
 from aspen.apply import apply, validate
 from aspen.client import NodeClient
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
-from aspen.errors import ClientError, ConfigError, InputError
+from aspen.errors import ClientError, ConfigError
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
@@ -62,7 +60,7 @@ async def test_a_plan_has_the_warnings_that_its_change_introduces(site: Site) ->
         ({"inside": "db 60 CNAME db.example.net"}, "inside.zone, line 1", "trailing dot"),
         ({"toml": toml + 'update_acl = ["10.0.0.1"]\nviews = ["inside"]'}, "a.test.", "NOTAUTH"),
         ({"toml": toml + 'update_acl = ["0.0.0.0/0"]'}, "a.test.", "anybody can change"),
-        ({"toml": toml + 'transfer_keys = ["k"]\n' + RULE.format("a.test")}, "a.test.", "no effect"),
+        ({"toml": toml + 'transfer_keys = ["k"]\n' + RULE.format("a.test")}, "a.test.", "is a zone"),
     ]
     harmless: list[dict[str, str]] = [
         {"new": "lax TXT verification"},
@@ -162,32 +160,25 @@ async def test_a_run_does_not_warn_of_its_temporary_settings(
     assert [text for text in report.warnings if reason in text] == []
 
 
-@pytest.mark.parametrize("obstacle", ["a limited token", "no copy"])
-async def test_a_run_warns_of_settings_that_its_plan_could_not_review(
-    site: Site, monkeypatch: Any, obstacle: str
-) -> None:
+async def test_a_plan_with_a_token_for_one_zone_warns_of_its_settings(site: Site) -> None:
     site.write(VIEW + ORIGIN, b=HEAD)
     await site.apply()
     site.write(ORIGIN + 'query_acl = ["10.0.0.0/8"]')
-    access = {"write": ["zone:aspen.test" if obstacle == "a limited token" else "zone:*"]}
-    token = (await site.client.token_put("team", access))["token"]
-    if obstacle == "no copy":
-        refuse = AsyncMock(side_effect=InputError("why"))
-        monkeypatch.setattr("aspen.apply.scratch.ScratchCluster.load", refuse)
+    token = (await site.client.token_put("team", {"write": ["zone:aspen.test"]}))["token"]
     async with NodeClient(url_of(site.node), token=token) as client:
-        report = await apply(client, site.path)
-    assert sum("serves the same packets" in text for text in report.warnings) == 1
-    assert not any("serves the same packets" in text for text in report.new_warnings)
+        report = await apply(client, site.path, dry_run=True)
+    assert sum("serves the same packets" in text for text in report.new_warnings) == 1
 
 
-async def test_a_run_warns_of_the_keys_that_its_plan_may_not_read(site: Site) -> None:
+@pytest.mark.parametrize(("access", "count"), [("write", 1), ("read", 0)])
+async def test_only_a_writer_is_told_the_names_of_keys(site: Site, access: str, count: int) -> None:
     site.write(VIEW + '[tsig_keys."host.a.test"]\nsecret_env = "KEY"\n' + ZONE + PRIVATE, a=HEAD)
     await site.apply(environment={"KEY": "A" * 44})
     site.write(ZONE + PRIVATE + 'update_self = ["*"]')
-    token = (await site.client.token_put("team", {"write": ["zone:*"]}))["token"]
+    token = (await site.client.token_put("team", {access: ["zone:*"]}))["token"]
     async with NodeClient(url_of(site.node), token=token) as client:
-        report = await apply(client, site.path)
-    assert sum("NOTAUTH" in text for text in report.warnings) == 1
+        report = await apply(client, site.path, dry_run=True)
+    assert sum("host.a.test" in text and "NOTAUTH" in text for text in report.warnings) == count
 
 
 async def test_a_plan_warns_of_a_rule_that_signing_its_parent_breaks(site: Site) -> None:

@@ -48,7 +48,7 @@ class SteppingClient(NodeClient):
 
     async def request(self, method, path, query=None, **options):
         response = await super().request(method, path, query, **options)
-        is_write = method != "GET" and not path.endswith("/verify") and "dry_run" not in (query or {})
+        is_write = method != "GET" and not path.endswith("/verify")
         if is_write and self.after_step is not None:
             await self.after_step(f"{method} {path}")
         return response

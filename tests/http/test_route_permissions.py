@@ -24,7 +24,7 @@ ROUTES_BY_RESOURCE = {
     "keys:": [r"\w+ /v1/(kv|txn|watch|folders|leases|services|prometheus/services)\b.*"],
     "zone:*": [
         r"\w+ /v1/(dry-run|zones|zone-defaults|reverse-zones|views|forwards|query-as)\b.*",
-        r"GET /v1/apply-context",
+        r"GET /v1/apply-context|POST /v1/plan",
         r"\w+ /api(?!.*/tsigkeys).*",
     ],
     "packets": [r"\w+ /v1/packets\b.*"],

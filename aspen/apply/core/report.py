@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -71,43 +71,39 @@ class ApplyReport(msgspec.Struct):
     """Those of the warnings that the change introduces."""
     missing_secrets: list[str] = []
     """The variables and files that are missing, so that the cluster's secrets weren't compared."""
+    notes: list[str] = []
+    """What only the real run can tell, such as the DS record for the parent of a newly signed zone."""
 
 
-def net_changes(steps: Iterable[Step]) -> list[Step]:
-    """Combine the steps of each object. The edits of a new zone become part of its creation."""
+def net_changes(
+    steps: Iterable[Step], before: Mapping[str, RRsets], after: Mapping[str, RRsets]
+) -> list[Step]:
+    """Combine the steps of each object. The node has reported the RRsets that differ `before` and `after`."""
     combined: dict[tuple[Kind, str], Step] = {}
     for step in steps:
-        first = combined.get((step.kind, step.name))
-        zone = combined.get(("zone", step.name))
-        if step.kind == "records" and zone is not None and zone.before is None and zone.layers:
-            created = _combine_edits(step._replace(before=None, after=zone.layers[""].rrsets), step).after
-            combined["zone", step.name] = zone._replace(layers={"": Layer(created)})
-        elif first is None:
-            combined[step.kind, step.name] = step
-        elif step.kind == "records":
-            combined[step.kind, step.name] = _combine_edits(first, step)
-        else:
-            combined[step.kind, step.name] = step._replace(
-                before=first.before,
-                layers=first.layers or step.layers,
-                sets_secret=first.sets_secret or step.sets_secret,
+        first = combined.get((step.kind, step.name), step)
+        combined[step.kind, step.name] = step._replace(
+            before=first.before,
+            layers=first.layers or step.layers,
+            sets_secret=first.sets_secret or step.sets_secret,
+        )
+    created = {name for (kind, name), each in combined.items() if each.before is None and each.layers}
+    changes = []
+    for (kind, name), change in combined.items():
+        if name in created and kind == "zone":
+            change = change._replace(layers={"": Layer(after.get(name, {}))})
+        elif name in created and kind == "records":
+            continue
+        elif change.before is None and change.after is None:
+            changes.append(change)
+            continue
+        elif kind == "records":
+            change = change._replace(
+                before=None if change.before is None else before.get(name, {}),
+                after=None if change.after is None else after.get(name, {}),
             )
-    return [
-        each._replace(note="only while the run lasts" if _has_no_effect(each) else "")
-        if each.before is not None or each.after is not None
-        else each
-        for each in combined.values()
-    ]
-
-
-def _combine_edits(first: Step, second: Step) -> Step:
-    written, replaced = first.after or {}, second.before or {}
-    before = {key: rrset for key, rrset in replaced.items() if key not in written}
-    after = {key: rrset for key, rrset in written.items() if key not in replaced}
-    return second._replace(
-        before=None if first.before is None else {**before, **first.before},
-        after=None if second.after is None else {**after, **second.after},
-    )
+        changes.append(change._replace(note="only while the run lasts" if _has_no_effect(change) else ""))
+    return changes
 
 
 def _has_no_effect(change: Step) -> bool:

@@ -5,23 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from aspen import limits
 from aspen.apply.core import narrowing, records
 from aspen.apply.core.description import Kind, Layer, Zone, ZoneConfig, layer_name
 from aspen.apply.core.plan import Goal, senders_that_move
-from aspen.checks.core.config import ServiceCheck, validate_load
+from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.source import RRsets
 from aspen.dns.zones.tsig_keys import keys_named_by
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.views import ViewDefinition, check_conflicts, check_totals
-from aspen.errors import AspenError, InputError
+from aspen.errors import AspenError
 
 _EMPTY_CATALOG_RRSETS: Final = 3
-_MAX_COUNTS: Final[dict[Kind, int]] = {
-    "forward": limits.FORWARD_RULE_COUNT,
-    "grant": limits.SSO_GRANTS,
-    "token": limits.TOKENS,
-}
 
 
 class Problem(NamedTuple):
@@ -35,26 +29,10 @@ class Problem(NamedTuple):
 def find_problems(goal: Goal) -> Iterator[Problem]:
     if "view" in goal.objects:
         yield from _view_problems(goal)
-    for kind, limit in _MAX_COUNTS.items():
-        if len(goal.objects.get(kind, ())) > limit and goal.changes(kind):
-            yield Problem(
-                kind, goal.changes(kind)[-1][0], (), f"the cluster would have more than {limit} of these"
-            )
-    yield from _total_problems(goal)
-    catalogs = [name for name, zone in final_zones(goal).items() if zone.config.is_own_catalog]
-    for name in catalogs[1:]:
-        yield Problem(
-            "zone", name, ("catalog",), f"the cluster's catalog is {catalogs[0]}, and it can have only one"
-        )
     for name, zone in goal.wanted.zones.items():
         yield from _key_records(goal, name, zone)
         if reason := _role_problem(goal, name, zone):
             yield Problem("zone", name, (), reason)
-        if name not in goal.current.zones or not goal.current.zones[name].config.primaries:
-            for key in _undefined_keys(
-                goal.objects, (text.partition("#")[2] for text in zone.config.primaries)
-            ):
-                yield Problem("zone", name, ("primaries",), f"the TSIG key {key} is not defined")
 
 
 def _key_records(goal: Goal, name: str, zone: Zone) -> Iterator[Problem]:
@@ -74,40 +52,12 @@ def _key_records(goal: Goal, name: str, zone: Zone) -> Iterator[Problem]:
             yield Problem("records", name, key, reason)
 
 
-def _total_problems(goal: Goal) -> Iterator[Problem]:
-    """Find the limits that several objects exceed together."""
-    if changed := [name for name, _, config in goal.changes("check") if config is not None]:
-        try:
-            validate_load(ServiceCheck(*item) for item in goal.objects["check"].items())
-        except InputError as error:
-            yield Problem("check", changed[-1], (), str(error))
-    zones = final_zones(goal)
-    consumed = [name for name, zone in zones.items() if zone.config.catalog and zone.config.primaries]
-    for names, limit, noun in (
-        (list(zones), limits.ZONES, "zones"),
-        (consumed, limits.CATALOGS_CONSUMED, "consumed catalogs"),
-    ):
-        if len(names) > limit:
-            yield Problem("zone", names[-1], (), f"the cluster would have more than {limit} {noun}")
-    aliases = [
-        (layer_name(name, view), key)
-        for name in sorted(zones, key=lambda name: bool(goal.layers.get(name)))
-        for view, layer in zones[name].layers.items()
-        for key, rrset in layer.rrsets.items()
-        if rrset.type == "ALIAS" and rrset.data
-    ]
-    if len(aliases) > limits.ALIASES:
-        yield Problem(
-            "records", *aliases[-1], f"the cluster would have more than {limits.ALIASES} ALIAS records"
-        )
-
-
-def _undefined_keys(objects: Mapping[Kind, Collection[str]], names: Iterable[str]) -> list[str]:
+def undefined_keys(objects: Mapping[Kind, Collection[str]], names: Iterable[str]) -> list[str]:
     absolute = {f"{name.lower().removesuffix('.')}." for name in names if name}
     return sorted(absolute.difference(objects.get("tsig-key", absolute)))
 
 
-def final_zones(goal: Goal) -> dict[str, Zone]:
+def _final_zones(goal: Goal) -> dict[str, Zone]:
     kept = {name: zone for name, zone in goal.current.zones.items() if name not in goal.deleted_zones}
     return kept | goal.wanted.zones
 
@@ -131,12 +81,12 @@ def _view_problems(goal: Goal) -> Iterator[Problem]:
             check_totals(goal.views)
         except AspenError as error:
             yield Problem("view", name, (), str(error))
-        for key in _undefined_keys(goal.objects, definition.keys):
+        for key in undefined_keys(goal.objects, definition.keys):
             yield Problem("view", name, ("keys",), f"the TSIG key {key} is not defined")
     for name in goal.wanted.of("forward"):
         yield from require(split_view(name)[1], "forward", name)
     moving = senders_that_move(goal.current.views, goal.views, between_views=True)
-    for name, zone in final_zones(goal).items():
+    for name, zone in _final_zones(goal).items():
         for view in zone.config.views:
             # A zone that was restored from the history may have outlived its view.
             if view in goal.current.views or not _keeps_config(goal, name):
@@ -232,6 +182,25 @@ def outdated_aliases(goal: Goal, name: str, view: str, layers: Mapping[str, Laye
             yield Problem("records", layer_name(name, view), key, reason)
 
 
+def unrequested_approvals(
+    goal: Goal, before: Mapping[str, RRsets], after: Mapping[str, RRsets]
+) -> Iterator[Problem]:
+    """Find each ALIAS that keeps its target, but gains approvals because the run deletes and restores it."""
+    for zone, layers in goal.layers.items():
+        for view, (old, new) in layers.items():
+            layer = layer_name(zone, view)
+            for alias in records.kept_aliases(old or {}, new or {}):
+                first, last = (each.get(layer, {}).get(alias.key, alias) for each in (before, after))
+                # A file with a mark already says what the ALIAS may not publish.
+                if not alias.dormant and (gained := set(last.approved) - {zone, *first.approved}):
+                    mark = " ".join((DORMANT_MARKER, *sorted(gained)))
+                    reason = (
+                        f"the ALIAS at {alias.name} must be set again, because its clients and addresses "
+                        f"change: write `{mark}` above it, or add --publish to approve it"
+                    )
+                    yield Problem("records", layer, alias.key, reason)
+
+
 def standing_warnings(goal: Goal) -> Iterator[str]:
     """Describe the missing keys and the DS records that stay, whether or not the run causes them."""
     for name, zone in goal.wanted.zones.items():
@@ -244,7 +213,7 @@ def standing_warnings(goal: Goal) -> Iterator[str]:
 
 def _missing_keys(name: str, config: ZoneConfig, objects: Mapping[Kind, Collection[str]]) -> list[str]:
     of_primaries = (text.partition("#")[2] for text in config.primaries)
-    keys = _undefined_keys(objects, (*keys_named_by(config), *of_primaries))
+    keys = undefined_keys(objects, (*keys_named_by(config), *of_primaries))
     return [f"{name} refers to an undefined TSIG key, {key}" for key in keys]
 
 

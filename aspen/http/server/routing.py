@@ -111,6 +111,13 @@ class Caller:
             return False
         return True
 
+    def may_write(self, resource: str) -> bool:
+        try:
+            self.require_access(resource, write=True)
+        except HttpError:
+            return False
+        return True
+
     def require_key_access(self, keys: Iterable[bytes], *, write: bool) -> None:
         """Require access to keys that the handler has determined."""
 

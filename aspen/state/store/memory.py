@@ -1,4 +1,4 @@
-"""An in-memory store for tests, deterministic cluster simulations, and the rehearsal of `aspen apply`.
+"""An in-memory store for tests, deterministic cluster simulations, and `aspen apply --offline`.
 
 It implements the subset of LMDB's interface that the state machine and its readers use, so the same code
 applies commands with and without a disk. It supports one thread, one transaction at a time, and no rollback.

@@ -25,7 +25,7 @@ from aspen.zones.review.subject import Subject
 
 def _updaters(subject: Subject, settings: ZoneSettings) -> Iterator[Peer]:
     yield from allowed_peers(settings.update_acl, settings.update_keys)
-    if settings.update_self or settings.update_selfsub:
+    if (settings.update_self or settings.update_selfsub) and subject.reader.may_list_keys:
         for key in TsigKeys(LmdbSettings(subject.zones.store)).all():
             if has_self_rule(settings, subject.zone.apex, key.name):
                 yield key_holder(name_to_text(key.name))

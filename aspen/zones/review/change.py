@@ -210,14 +210,9 @@ def _introduced(before: Collection[_Found], after: Iterable[_Found]) -> list[_Fo
     return [each for each in after if each not in before]
 
 
-def location_prefix(name: str) -> str:
-    """Return how the texts of a finding begin that has this zone or variant in `zone`."""
-    return f"in {name.removesuffix('.') or '.'}: "
-
-
 def _located(finding: ZoneFinding, name: ZoneName) -> ZoneFinding:
     """Add the zone or variant to a finding that isn't about the one which was changed."""
-    place = location_prefix(str(name))
+    place = f"in {str(name).removesuffix('.') or '.'}: "
     return replace(finding, zone=str(name), reason=place + finding.reason, summary=place + finding.summary)
 
 

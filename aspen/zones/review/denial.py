@@ -12,12 +12,9 @@ from aspen.zones.review.subject import Subject
 
 def check_nsec3(subject: Subject) -> Iterator[ZoneFinding]:
     zone = subject.zone
-    if not zone.view and zone.signed is not None:
-        yield from check_nsec3param(zone.apex, zone.nsec3param, is_signed_by_aspen=zone.presigned is None)
-
-
-def check_nsec3param(apex: bytes, nsec3param: bytes, *, is_signed_by_aspen: bool) -> Iterator[ZoneFinding]:
-    if message := check_iterations(apex, nsec3param, is_signed_by_aspen=is_signed_by_aspen):
+    if zone.view or zone.signed is None:
+        return
+    if message := check_iterations(zone.apex, zone.nsec3param, is_signed_by_aspen=zone.presigned is None):
         reason, summary = message
-        name = name_to_text(apex)
+        name = name_to_text(zone.apex)
         yield ZoneFinding("warning", name, "NSEC3PARAM", "nsec3-iterations", reason, summary=summary)

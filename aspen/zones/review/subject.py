@@ -21,6 +21,8 @@ class Reader(NamedTuple):
 
     may_read: Callable[[ZoneName], bool]
     may_read_views: bool
+    may_list_keys: bool = True
+    """False if the findings may name only the TSIG keys that a zone lists."""
 
 
 ADMINISTRATOR: Final = Reader(lambda _name: True, may_read_views=True)

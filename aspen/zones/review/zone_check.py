@@ -86,9 +86,9 @@ class ZoneChecker:
                     served=self._aliases.served(),
                     redirects=partial(redirects, lookups.get),
                 )
-                acl_findings = _acl_findings(zone) if name is None else []
+                of_acls = acl_findings(zone) if name is None else []
                 record_findings = without_generated_targets(subject.served, zone, check_zone(zone, name))
-                findings = chain(acl_findings, record_findings, alias_findings, all_findings(subject))
+                findings = chain(of_acls, record_findings, alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
                     now_s = int(self._now_s())
                     return await _run_checks(
@@ -99,7 +99,7 @@ class ZoneChecker:
             raise HttpError(503, "timeout", reason) from None
 
 
-def _acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
+def acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
     name = name_to_text(zone.apex)
     return [
         ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)

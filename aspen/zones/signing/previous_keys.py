@@ -72,8 +72,8 @@ def key_warnings(apex: bytes, keys: Sequence[StoredKey], previous: Sequence[Prev
         else:
             effect = "Resolvers that have cached those will reject the new signatures"
         warnings.append(
-            f"key {key.tag} of algorithm {key.algorithm} is not among the DNSKEY records of the imported "
-            f"zone ({_format_keys(previous)}). {effect}"
+            f"the {Role(key.role).name} of algorithm {key.algorithm} is not among the DNSKEY records of the "
+            f"imported zone ({_format_keys(previous)}). {effect}"
         )
     previous_zsks = [key for key in previous if key.is_zsk]
     if previous_zsks and not warnings and all(key.role == Role.CSK for key in keys):

@@ -9,8 +9,10 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from aspen.apply import applying, export
-from aspen.errors import ClientError, ConfigError, InputError
+from aspen.apply import export
+from aspen.apply.dry_run import DryRun
+from aspen.client.zones import NodeZones
+from aspen.errors import ClientError, ConfigError
 from tests.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, other, site
 from tests.support.tiers import seeds
 
@@ -36,12 +38,21 @@ async def mistakes(site: Site) -> list[str]:
 
 
 async def refusal_by_node(site: Site) -> str:
-    with patch.object(applying, "_rehearse", AsyncMock()):
+    """Make the steps without a dry run."""
+    import_zone = NodeZones.import_zone
+    warnings = []
+
+    async def observe_import(*arguments: Any, **options: Any) -> Any:
+        result = await import_zone(*arguments, **options)
+        warnings.extend(each["reason"] for each in result.get("warnings", ()))
+        return result
+
+    with patch.object(DryRun, "on_node", AsyncMock()), patch.object(NodeZones, "import_zone", observe_import):
         try:
-            report = await site.apply(force=True, publish=True)
+            await site.apply(force=True, publish=True)
         except ClientError as error:
             return str(error)
-    return next((warning for warning in report.warnings if "was skipped" in warning), "")
+    return next((warning for warning in warnings if "was skipped" in warning), "")
 
 
 @pytest.mark.parametrize(
@@ -81,11 +92,9 @@ async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files
 @pytest.mark.parametrize(
     ("seed", "repairs"), [(506, False), (545, False), *((seed, True) for seed in seeds(1, nightly=20))]
 )
-async def test_the_rehearsal_agrees_with_the_node(
-    site: Site, monkeypatch: Any, seed: int, repairs: bool
-) -> None:
-    """The rehearsal has delegations that the leader has yet to repair. Two seeds keep obsolete ones."""
-    # The leader's periodic repair could come between the rehearsal and the run, and change the verdict.
+async def test_the_plan_agrees_with_the_run(site: Site, monkeypatch: Any, seed: int, repairs: bool) -> None:
+    """Two seeds keep obsolete delegations, which the leader has yet to repair."""
+    # The leader's periodic repair could come between the plan and the run, and change the verdict.
     monkeypatch.setattr("aspen.zones.dnssec.maintenance.KeyRollovers._repair_delegations", AsyncMock())
     generator = random.Random(seed)
     zones = ["a.test", "x.a.test", "y.x.a.test", "b.test"]
@@ -123,23 +132,13 @@ async def test_limits_that_several_objects_exceed(site: Site, monkeypatch: Any) 
         monkeypatch.setattr(f"aspen.limits.{limit}", 1)
     for table, reason in (
         ('[checks.c{0}]\ncheck = "tcp:5399"\naddresses = ["192.0.2.{0}"]\n', "would check 2 addresses"),
-        ('[zones.c{}]\ncatalog = true\nprimaries = ["127.0.0.1:5399"]\n', "consumed catalogs"),
+        ('[zones.c{}]\ncatalog = true\nprimaries = ["127.0.0.1:5399"]\n', "at most 1 catalogs"),
         ('[zones.z{}]\nfile = "a.zone"\n', "ALIAS records"),
     ):
         site.write(table.format(1) + table.format(2), a=HEAD + "x ALIAS y")
         (mistake,) = await mistakes(site)
         assert ", line 4: " in mistake
         assert reason in mistake
-
-
-async def test_zones_that_cannot_be_copied_cause_a_warning(site: Site, monkeypatch: Any) -> None:
-    site.write(ZONE, a=HEAD)
-    await site.apply()
-    site.write(a=HEAD + "x TXT x")
-    monkeypatch.setattr("aspen.apply.scratch.ScratchCluster.load", AsyncMock(side_effect=InputError("why")))
-    (warning,) = (await site.apply()).warnings
-    assert warning.endswith("can't be copied: why")
-    assert await site.data("x", "TXT") == ['"x"']
 
 
 async def test_a_delegation_may_be_older_than_the_records_of_its_zone(site: Site) -> None:
@@ -165,9 +164,7 @@ async def test_missing_glue_leaves_room(site: Site, views: str, file: str, head:
         await site.apply()
     for record in ("CNAME one", "CNAME two", "ALIAS one", "CNAME one"):
         site.write(**{file: f"{head}glue.x.sub {record}"})
-        report = await site.apply(force=True)
-        assert report.steps
-        assert not any("can't be copied" in warning for warning in report.warnings)
+        assert (await site.apply(force=True)).steps
 
 
 @IN_EACH_LAYER
@@ -246,4 +243,4 @@ async def test_a_private_target_is_found_behind_a_secondary_zone(site: Site, oth
     await site.apply()
     site.write(ZONE, a=HEAD + "x ALIAS x.c.test.")
     (warning,) = (await site.apply(dry_run=True)).warnings
-    assert "x.a.test. will publish addresses from b.test." in warning
+    assert "x.a.test. ALIAS: the ALIAS publishes addresses from b.test." in warning
