@@ -28,6 +28,7 @@ from aspen.telemetry.embedded_log import divert_log
 from aspen.zones.plans.overlay import NodeFacts
 from aspen.zones.plans.trial import Trial
 from aspen.zones.plans.types import (
+    Done,
     NewFinding,
     PlanEvent,
     PlannedRequest,
@@ -73,6 +74,7 @@ class DryRun:
         self._opened = opened
         self._progress = progress
         self._done = 0
+        self._is_complete = False
         self._failed_steps: dict[str, int] = {}
         """By zone, the first step that has failed."""
         self.problems: list[Problem] = []
@@ -97,6 +99,10 @@ class DryRun:
                 await self._take(decoder.decode_lines(lines))
         except ClientOutcomeUnknown as error:
             raise ClientUnavailable(0, "unreachable", f"nothing was changed: {error}") from None
+        if not self._is_complete:
+            raise ClientUnavailable(
+                0, "unreachable", "nothing was changed, because the node didn't finish the plan"
+            )
 
     async def on_empty_cluster(self) -> None:
         divert_log()  # This lets the trial keep its handlers from logging.
@@ -133,6 +139,8 @@ class DryRun:
                             side.setdefault(event.zone, {})[rrset.key] = rrset
                 case NewFinding():
                     self.findings.append(event)
+                case Done():
+                    self._is_complete = True
 
     def _refuse_step(self, step: Step, refusal: Refusal) -> None:
         """After a mistake in a zone, its later steps and the deletion of views fail only as a consequence."""

@@ -9,22 +9,17 @@ from aspen.apply.core.description import Layer, layer_name
 from aspen.apply.core.plan import Goal
 from aspen.apply.directory import Directory
 from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.zones.source import RRsetKey
 from aspen.dns.zones.variant_name import split_view
 from aspen.zones.plans.types import NewFinding
 
 
 def new_warnings(files: Directory, goal: Goal, findings: Iterable[NewFinding]) -> Iterator[str]:
     """A warning about a line in a file that zones share is given only once."""
-    of_files = dict.fromkeys(_file_warnings(files, goal))
-    yield from (text for text, _ in of_files)
-    repeated = {subject for _, subject in of_files}
+    yield from dict.fromkeys(_file_warnings(files, goal))
     texts: dict[tuple[str, ...], str] = {}
     counts: Counter[tuple[str, ...]] = Counter()
     for layer, finding in dict.fromkeys((each.subject, each.details) for each in findings):
-        if (layer, (finding.name, finding.type), finding.summary) in repeated or _is_intended(
-            goal, layer, finding
-        ):
+        if _is_intended(goal, layer, finding):
             continue
         place = _place(files, layer, finding)
         text = f"{place or layer}: {finding.reason}"
@@ -57,8 +52,8 @@ def _place(files: Directory, layer: str, finding: ZoneFinding) -> str:
     return ""
 
 
-def _file_warnings(files: Directory, goal: Goal) -> Iterator[tuple[str, tuple[str, RRsetKey | None, str]]]:
-    """Yield the text and the subject of each warning about a line that the cluster doesn't have yet."""
+def _file_warnings(files: Directory, goal: Goal) -> Iterator[str]:
+    """Yield the warnings about lines that the cluster doesn't have yet."""
     for name, zone in goal.wanted.zones.items():
         for view in zone.layers:
             layer = layer_name(name, view)
@@ -66,5 +61,4 @@ def _file_warnings(files: Directory, goal: Goal) -> Iterator[tuple[str, tuple[st
             old, new = goal.layers[name].get(view, ({}, {}))
             for warning in file.warnings:
                 if warning.is_introduced(old or {}, new or {}):
-                    text = f"{file.place(warning.line)}: {warning.reason}"
-                    yield text, (layer, warning.key, warning.reason)
+                    yield f"{file.place(warning.line)}: {warning.reason}"

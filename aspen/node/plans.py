@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Sequence
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
@@ -30,7 +31,7 @@ from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Consistency
 from aspen.zones.plans.overlay import NodeFacts, PlanOverlay
 from aspen.zones.plans.trial import Trial
-from aspen.zones.plans.types import PlanEvent, PlanRequest
+from aspen.zones.plans.types import Done, PlanEvent, PlanRequest
 
 
 class Plans(Part):
@@ -43,7 +44,9 @@ class Plans(Part):
         self._rules = rules
         self._checks = checks
         self._lock = asyncio.Lock()
-        """Only one plan is in memory at a time."""
+        """Only one overlay is in memory at a time."""
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """Each caller uploads one plan at a time, so a slow one delays only its own."""
 
     def routes(self, http: HttpServer) -> None:
         http.router.add({PLAN: self._plan})
@@ -57,22 +60,22 @@ class Plans(Part):
         async def emit(events: Sequence[PlanEvent]) -> None:
             await response.write(msgspec.json.Encoder().encode_lines(events))
 
+        turn = self._turns.setdefault(call.caller.author_name, asyncio.Lock())
         try:
-            async with asyncio.timeout(limits.PLAN_MS / 1_000), self._lock:
+            async with asyncio.timeout(limits.PLAN_MS / 1_000), turn:
                 plan = await _read_plan(call)
-                await self.node.proposer.barrier(Consistency.CONSISTENT)
-                with self.node.store.read() as snapshot:
-                    trial = Trial(self.node.store, snapshot, self._facts(call.caller), call.caller, emit)
-                    self._add_admin_routes(trial.overlay)
-                    requests = trial.route(plan.requests)
-                    await response.prepare(call.request.for_streaming)
-                    await trial.run(requests, plan)
-        except Exception as error:
-            if response.prepared:  # A partial plan must not be mistaken for a complete one.
-                call.request.exchange.abort()
-            if isinstance(error, TimeoutError):
+                async with self._lock:
+                    await self.node.proposer.barrier(Consistency.CONSISTENT)
+                    with self.node.store.read() as snapshot:
+                        trial = Trial(self.node.store, snapshot, self._facts(call.caller), call.caller, emit)
+                        self._add_admin_routes(trial.overlay)
+                        requests = trial.route(plan.requests)
+                        await response.prepare(call.request.for_streaming)
+                        await trial.run(requests, plan)
+            await emit([Done()])
+        except TimeoutError:
+            if not response.prepared:
                 raise HttpError(503, "timeout", "other plans keep this node busy: try again") from None
-            raise
         await response.write_eof()
         return response
 

@@ -331,7 +331,7 @@ async def test_a_rule_that_points_at_the_cluster_is_found_before_any_change(site
     reader = await site.client.token_put("reader", {"read": ["zone:*"]})
     async with NodeClient(url_of(site.node), token=reader["token"]) as client:
         report = await apply(client, site.path, dry_run=True)
-    assert report.warnings[0] == "this token may not check whether forwarding rules point at the cluster"
+    assert report.warnings[0] == "forwarding loops weren't checked, because this token may not set rules"
 
 
 async def test_a_private_export_needs_publish(site: Site) -> None:

@@ -8,7 +8,7 @@ import pytest
 from aspen.apply import apply
 from aspen.client import NodeClient
 from aspen.errors import ClientError, ConfigError
-from tests.apply.test_apply import ENVIRONMENT, EVERYTHING, FILES, HEAD, VIEW, ZONE, Site, site
+from tests.apply.test_apply import ENVIRONMENT, EVERYTHING, FILES, HEAD, VARIANT, VIEW, ZONE, Site, site
 from tests.support.real_node import set_limit, url_of
 
 __all__ = ["site"]
@@ -109,7 +109,7 @@ async def test_a_plan_reveals_no_other_zone_and_takes_only_writes(site: Site) ->
     token = (await site.client.token_put("reader", {"read": ["zone:a.test"]}))["token"]
     async with NodeClient(url_of(site.node), token=token) as client:
         for method, target in (("POST", "/v1/zones/b.test/import"), ("DELETE", "/v1/tokens/reader")):
-            (event,) = await events(client, method, target, HEAD)
+            event, _ = await events(client, method, target, HEAD)
             assert (event["type"], "may not" in event["forbidden"]) == ("tried", True)
         for method, target in (("GET", "/v1/zones/a.test"), ("DELETE", "/v1/zones/a.test?if%5Funchanged=x")):
             with pytest.raises(ClientError, match="a plan can't have the request"):
@@ -123,3 +123,46 @@ async def test_a_plan_that_needs_too_much_memory_is_refused(site: Site, monkeypa
     with pytest.raises(ClientError, match="too large to plan"):
         await site.apply()
     assert await site.zones.list_all() == []
+
+
+async def test_a_plan_that_is_cut_off_changes_nothing(site: Site, monkeypatch) -> None:
+    """A proxy that speaks HTTP/1.0 to the node turns a broken connection into a complete response."""
+    parts = site.client.parts
+
+    async def cut_off(path, *arguments, **options):
+        body = b"".join([chunk async for chunk in parts(path, *arguments, **options)])
+        yield body.splitlines(keepends=True)[0] if path == "/v1/plan" else body
+
+    site.write(VIEW + ZONE + 'views = ["inside"]', a=HEAD)
+    await site.apply()
+    site.write(VIEW + ZONE)
+    monkeypatch.setattr(site.client, "parts", cut_off)
+    with pytest.raises(ClientError, match="didn't finish the plan"):
+        await site.apply()
+    assert (await site.zones.show("a.test"))["settings"]["views"] == ["inside"]
+
+
+async def test_a_stalled_upload_does_not_delay_the_plans_of_others(site: Site) -> None:
+    token = (await site.client.token_put("slow", {"read": ["zone:*"]}))["token"]
+    _, writer = await asyncio.open_connection(site.client.base.host, site.client.base.port)
+    head = f"POST /v1/plan HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
+    writer.write(f"{head}Content-Length: 100\r\n\r\n{{".encode())
+    site.write(ZONE, a=HEAD)
+    assert await site.converge() == ["create zone a.test."]
+    writer.close()
+
+
+async def test_a_variant_can_gain_a_warning_that_its_zone_has(site: Site) -> None:
+    site.write(VIEW + ZONE + VARIANT, a=HEAD + "m MX 1 t", inside="t 60 A 10.0.0.1\nu 60 TXT u")
+    await site.apply()
+    site.write(inside="u 60 TXT u")
+    (warning,) = (await site.apply(dry_run=True)).new_warnings
+    assert "in a.test..inside: m.a.test. MX" in warning
+
+
+async def test_an_old_doubt_about_a_changed_record_is_not_new(site: Site) -> None:
+    head = HEAD.replace("1209600 300", "1209600 172800")
+    site.write(ZONE, a=head)
+    assert sum("negative TTL" in text for text in (await site.apply()).new_warnings) == 1
+    site.write(a=head.replace("hostmaster", "admin"))
+    assert (await site.apply(dry_run=True)).new_warnings == []

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from aspen import limits
 from aspen.dns.formats.zone_reader import ZoneFileReader
+from aspen.dns.text.lint import lint_record
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import ALIAS, CNAME, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text
@@ -59,15 +60,13 @@ class FileWarning(NamedTuple):
     def reason(self) -> str:
         return self.remark.summary
 
-    @property
-    def key(self) -> RRsetKey | None:
-        return _key_of(self.records[0]) if self.records else None
-
     def is_introduced(self, old: RRsets, new: RRsets) -> bool:
-        """Return True unless the cluster has the line already. It never has one that is skipped."""
-        if not self.records:
+        """Return True unless the cluster has the line already, or the zone check gives the same warning."""
+        if not self.records:  # The cluster never has a line that is skipped.
             return bool(self.remark.record)
         for record in self.records:
+            if self.remark.reason == lint_record(record.owner, record.rrtype, record.rdata):
+                return False
             before, after = (rrsets.get(_key_of(record)) for rrsets in (old, new))
             if is_same(before, after):
                 continue

@@ -51,15 +51,19 @@ class Comparison:
 
     async def of_records(self, edits: Edits) -> AsyncIterator[NewFinding]:
         for apex in sorted(self._below):
+            reported = set[ZoneFinding]()
             for zone in self._layers(self._after, apex):
-                name = ZoneName(apex, zone.view)
                 found = without_generated_targets(self._after.served(), zone, self._check_edit(zone, edits))
-                count = 0
-                async for batch in self._pace.batches(found, limits.ZONE_CHECK_NAMES):
-                    for finding in filter(None, batch):
-                        if count < limits.ZONE_CHECK_FINDINGS and self._is_its_own(zone, finding):
-                            count += 1
-                            yield NewFinding(str(name), finding)
+                new = [
+                    finding
+                    async for batch in self._pace.batches(found, limits.ZONE_CHECK_NAMES)
+                    for finding in filter(None, batch)
+                    if finding not in reported and not self._lacks_future_addresses(zone, finding)
+                ]
+                if not zone.view:  # Its variants inherit most of its findings.
+                    reported.update(new)
+                for finding in new[: limits.ZONE_CHECK_FINDINGS]:
+                    yield NewFinding(str(ZoneName(apex, zone.view)), finding)
 
     def _check_edit(self, zone: LmdbZone, edits: Edits) -> Iterator[ZoneFinding | None]:
         """A child that comes or goes counts as an edit, because its delegation does too."""
@@ -72,12 +76,10 @@ class Comparison:
         names = in_zone | in_variant | self._below[zone.apex]
         return check_change(in_view(old, zone.view), zone, names, is_signed=False, may_scan=True)
 
-    def _is_its_own(self, zone: LmdbZone, finding: ZoneFinding) -> bool:
-        """Return False for what a variant shares with its zone, and for addresses that are yet to come."""
-        if finding.target and self._awaits_addresses(name_from_text(finding.target).lower(), zone.view):
-            return False
-        base = self._after.zones.existing(zone.apex)
-        return not zone.view or finding not in check_zone(base, name_from_text(finding.name))
+    def _lacks_future_addresses(self, zone: LmdbZone, finding: ZoneFinding) -> bool:
+        return bool(finding.target) and self._awaits_addresses(
+            name_from_text(finding.target).lower(), zone.view
+        )
 
     def _awaits_addresses(self, name: bytes, view: str) -> bool:
         """The addresses of an ALIAS, a service and a new secondary zone arrive only after a real run."""

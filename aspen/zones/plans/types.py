@@ -62,4 +62,8 @@ class NewFinding(msgspec.Struct, frozen=True, tag="finding"):
     details: ZoneFinding
 
 
-PlanEvent = Tried | Refusal | RRsetChange | NewFinding
+class Done(msgspec.Struct, frozen=True, tag="done"):
+    """The last event. Without it, the response was cut off, which a proxy may conceal."""
+
+
+PlanEvent = Tried | Refusal | RRsetChange | NewFinding | Done
