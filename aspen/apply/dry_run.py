@@ -25,8 +25,6 @@ from aspen.identity.key_encryption import KeyEncryptor
 from aspen.operations.source import PLAN
 from aspen.state.store.memory import MemoryStore
 from aspen.telemetry.embedded_log import divert_log
-from aspen.zones.plans.overlay import NodeFacts
-from aspen.zones.plans.trial import Trial
 from aspen.zones.plans.types import (
     Done,
     NewFinding,
@@ -38,6 +36,8 @@ from aspen.zones.plans.types import (
     Tried,
 )
 from aspen.zones.privacy import PRIVACY_RULE
+lazy from aspen.zones.plans.overlay import NodeFacts
+lazy from aspen.zones.plans.trial import Trial
 
 
 class _Recorder(NodeCalls):
