@@ -49,13 +49,13 @@ from typing import Any, NamedTuple
 import dns.message
 import dns.query
 
+from aspen.base.limits import DNSSEC_ONLINE_PER_S
+from aspen.base.telemetry.logs import configure
 from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.dnssec.rollover import PolicyChange
-from aspen.limits import DNSSEC_ONLINE_PER_S
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
-from aspen.telemetry.logs import configure
 from bench import dns_load as load
 from bench.dns_servers import (
     COOKIE_SECRET,

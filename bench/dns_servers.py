@@ -22,6 +22,7 @@ from pathlib import Path
 
 import msgspec
 
+from aspen.base.limits import ZONE_STAGE_RECORDS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_answer_block
@@ -29,11 +30,9 @@ from aspen.dns.dnssec.keys import StoredKey
 from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.limits import ZONE_STAGE_RECORDS
 from aspen.nameserver.cookie_secret import COOKIE_SECRETS
 from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.nameserver.query_samples import SampleChannel
-from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
 from aspen.nameserver.udp import UdpWorkers
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.machine import Machine
@@ -42,6 +41,7 @@ from aspen.state.store.environment import Store
 from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ZoneActivate, ZoneResult, ZoneStage, ZoneStatus
+from aspen.transport.sockets import bind_udp, bind_udp_and_tcp
 from bench.dns_signed import sign
 from bench.dns_views import add_views
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.commands import Command, Result, encode_command
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Freshness

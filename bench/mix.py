@@ -35,7 +35,7 @@ import dns.query
 import dns.rcode
 import dns.rdatatype
 
-from aspen.limits import DNS_TICK_MS
+from aspen.base.limits import DNS_TICK_MS
 from bench.dns_load import LOAD_CORE, Figures, Load, dnsperf, medians
 from bench.dns_servers import cpu_s, own_memory_mib
 from bench.load import figure_text

@@ -24,13 +24,13 @@ from multiprocessing.connection import Connection
 import structlog
 import uvloop
 
-from aspen import limits
+from aspen.base import limits
 from aspen.identity import ClusterSecret, ClusterSecrets, Identity
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_RAFT, Endpoint
-from aspen.net.handshake import Hello
-from aspen.net.streams import FrameReader, encode_frames
+from aspen.peers.address_book import AddressBook
+from aspen.peers.channel import Service
+from aspen.peers.endpoint import ALPN_RAFT, Endpoint
+from aspen.peers.handshake import Hello
+from aspen.peers.streams import FrameReader, encode_frames
 
 ALICE = Identity.from_seed(b"a" * 32)
 BOB = Identity.from_seed(b"b" * 32)

@@ -21,11 +21,11 @@ from pathlib import Path
 
 import msgspec
 
+from aspen.base.telemetry.logs import configure
 from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
+from aspen.nameserver.queries.core.summary import Selection, WatchFilter
 from aspen.node import Node
-from aspen.queries.core.summary import Selection, WatchFilter
-from aspen.telemetry.logs import configure
 from bench import dns_load as load
 from bench.dns import HOT, MILLION, pin_to_server_core
 from bench.dns_servers import ORIGIN, Server, fill_packets, make_keys, own_memory_mib

@@ -32,7 +32,7 @@ from typing import Final
 
 import aiohttp
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.z32 import encode_key
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import signable

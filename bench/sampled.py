@@ -1,4 +1,4 @@
-"""Runs the `aspen` command under the sampling profiler in `aspen.telemetry.profiler`.
+"""Runs the `aspen` command under the sampling profiler in `aspen.base.telemetry.profiler`.
 
 On exit, the sample counts are written to the file named by `ASPEN_BENCH_SAMPLES`.
 """
@@ -12,8 +12,8 @@ import threading
 from collections import Counter
 from pathlib import Path
 
+from aspen.base.telemetry.profiler import profile
 from aspen.cli.main import main as aspen
-from aspen.telemetry.profiler import profile
 
 
 def sample(counts: Counter[str], stop: threading.Event) -> None:

@@ -22,11 +22,11 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.telemetry.logs import configure
 from aspen.config import LogFormat, LogLevel
 from aspen.operations.registry import ServiceInstance, service_key
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.store.environment import Store
-from aspen.telemetry.logs import configure
 from bench.dns_load import SERVER_CORE, Load, dnsperf, medians
 from bench.dns_servers import ORIGIN, apply, aspen_over, own_memory_mib, pin
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from aspen.telemetry.profiler import OTHER, PARTS
+from aspen.base.telemetry.profiler import OTHER, PARTS
 from bench.nodes import Cluster, NodeProcess, started, wait_until
 from bench.traffic import Generator, describe
 

@@ -16,8 +16,8 @@ import dns.message
 import dns.rcode
 import dns.update
 
+from aspen.base.limits import KV_BATCH_KEYS
 from aspen.client import NodeClient, NodeZones
-from aspen.limits import KV_BATCH_KEYS
 from bench.dns_servers import cpu_s, wire_name
 from bench.nodes import HOST, NodeProcess
 

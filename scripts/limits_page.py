@@ -1,9 +1,9 @@
-"""Generates docs/reference/limits.md from the template `limits.md.in` and the constants in `aspen.limits`.
+"""Generates docs/reference/limits.md from the template `limits.md.in` and `aspen.base.limits`.
 
 Most constants only tune the implementation. The template names those that a user can reach, in placeholders
 such as `{KV_VALUE_BYTES}`, and says what happens at each limit. A placeholder is replaced by the constant's
 value, in the unit that the suffix of its name stands for. The dashboard has constants of its own. Their
-placeholders start with the path below `aspen/ui`, as in `{zones/list.js:MAX_ROWS}`.
+placeholders start with the path below `aspen/dashboard`, as in `{zones/list.js:MAX_ROWS}`.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from fractions import Fraction
 from pathlib import Path
 from typing import Any, Final
 
-from aspen import limits
+from aspen.base import limits
 
 TEMPLATE: Final = Path(__file__).with_name("limits.md.in")
 PAGE: Final = Path(__file__).parents[1] / "docs/reference/limits.md"
 PLACEHOLDER: Final = re.compile(r"\{(?:(?P<script>[\w/]+\.js):)?(?P<name>\w+)\}")
 
-_DASHBOARD: Final = Path(__file__).parents[1] / "aspen/ui"
+_DASHBOARD: Final = Path(__file__).parents[1] / "aspen/dashboard"
 _NOTICE: Final = "<!-- Generated from scripts/limits.md.in by `make pages`. -->"
 _SIZE_UNITS: Final = {"GiB": 1024**3, "MiB": 1024**2, "KiB": 1024}
 _TIME_UNITS: Final = {"day": 86_400_000, "hour": 3_600_000, "minute": 60_000, "second": 1_000}
@@ -70,7 +70,7 @@ def dashboard_constant(script: str, name: str) -> int:
     source = (_DASHBOARD / script).read_text("utf-8")
     declaration = re.search(rf"^const {name} = ([\d_]+);", source, re.MULTILINE)
     if declaration is None:
-        raise LookupError(f"aspen/ui/{script} has no integer constant {name}")
+        raise LookupError(f"aspen/dashboard/{script} has no integer constant {name}")
     return int(declaration[1])
 
 

@@ -5,7 +5,7 @@
 | docs/reference/cli.md           | The `--help` output of every command                            |
 | docs/reference/http-api.md      | The `/openapi.json` of a temporary node                         |
 | docs/reference/configuration.md | The fields and docstrings of the configuration structs          |
-| docs/reference/limits.md        | `aspen.limits` and the template `limits.md.in`                  |
+| docs/reference/limits.md        | `aspen.base.limits` and the template `limits.md.in`                  |
 | docs/reference/python-api.md    | The signatures and docstrings of the public packages            |
 | aspen/client/sync.pyi           | The signatures of the asyncio classes that `sync.py` wraps      |
 | aspen/client/requests.py        | The request structs of the HTTP operations                      |

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.errors import AspenError, InvariantViolation
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from aspen import limits
+from aspen.base import limits
 
 
 class BatchReader:

@@ -1,6 +1,6 @@
 """Happy Eyeballs (RFC 8305): connect to whichever of a host's addresses responds first.
 
-This module implements the algorithm for blocking TCP sockets. `aspen.net.link` implements it for QUIC.
+This module implements the algorithm for blocking TCP sockets. `aspen.peers.link` implements it for QUIC.
 asyncio and aiohttp have their own implementations.
 """
 
@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any, Final
 
-from aspen.limits import DIAL_NEXT_MS
+from aspen.base.limits import DIAL_NEXT_MS
 
 DIAL_NEXT_S: Final = DIAL_NEXT_MS / 1_000
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from structlog.typing import FilteringBoundLogger
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import AspenError, InvariantViolation
 
 

@@ -5,7 +5,7 @@ Here, each byte buys a little time, and no more than one pause can be saved up. 
 its deadline as long as it averages `SLOWEST_BYTES_PER_S` and never pauses for too long.
 """
 
-from aspen import limits
+from aspen.base import limits
 
 
 class ProgressDeadline:

@@ -21,7 +21,7 @@ from ipaddress import IPv6Address, ip_address
 from math import ceil
 from typing import Any, Final
 
-from aspen.limits import RATE_LIMIT_PEERS
+from aspen.base.limits import RATE_LIMIT_PEERS
 
 _V6_HOST_BITS: Final = 64
 

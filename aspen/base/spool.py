@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, ClassVar
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 
 

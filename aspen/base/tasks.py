@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from aspen.limits import (
+from aspen.base.limits import (
     PACE_IDLE_SHARE,
     PACE_IDLE_US,
     PACE_MAX_SLEEP_MS,

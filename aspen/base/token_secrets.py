@@ -10,9 +10,9 @@ import re
 from itertools import pairwise
 from typing import Final
 
+from aspen.base.limits import TOKEN_SECRET_MAX_CHARS, TOKEN_SECRET_MIN_CHARS
 from aspen.base.z32 import KEY_CHARS
 from aspen.errors import FieldError
-from aspen.limits import TOKEN_SECRET_MAX_CHARS, TOKEN_SECRET_MIN_CHARS
 
 SECRET_FORMAT: Final = re.compile(rf"[A-Za-z0-9_+/=-]{{{TOKEN_SECRET_MIN_CHARS},{TOKEN_SECRET_MAX_CHARS}}}")
 _WORDS: Final = re.compile(r"([A-Z]?[a-z]+[_-]){3,}[A-Z]?[a-z]*\d*|[a-z]*[g-z][a-z]*\d*|\d{,38}")

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from aspen.base.limits import APPLY_PROGRESS_MS, APPLY_SHOWN_LINES
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, printable, warn
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
 from aspen.errors import InputError
-from aspen.limits import APPLY_PROGRESS_MS, APPLY_SHOWN_LINES
 
 if TYPE_CHECKING:
     from aspen.apply import ApplyReport

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from aspen.base.limits import HISTORY_ROW_CHARS
 from aspen.cli.command import option
 from aspen.cli.common import Consistency, Nodes, listing_limit, printable
 from aspen.cli.durations import duration
 from aspen.cli.table import truncate_on_terminal
-from aspen.limits import HISTORY_ROW_CHARS
 
 if TYPE_CHECKING:
     from aspen.operations.audit import AuditEntry

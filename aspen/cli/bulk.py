@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from aspen.base.limits import PASTE_BYTES
 from aspen.cli.command import argument, option
 from aspen.cli.common import json_text, printable
 from aspen.cli.dry_run import DryRunNodes
@@ -16,7 +17,6 @@ from aspen.cli.names import zone_argument
 from aspen.cli.ptr import Ptr, Publish, exit_if_ptr_failed, print_ptr_results
 from aspen.cli.table import pluralize
 from aspen.errors import ClientError, InputError
-from aspen.limits import PASTE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import responses

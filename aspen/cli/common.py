@@ -282,7 +282,7 @@ class Nodes(Output):
         The rerun must send the same request. So give each write an action of its own, and make the reads that
         it depends on in an earlier one.
         """
-        from aspen.limits import CLIENT_LOOKUP_MS
+        from aspen.base.limits import CLIENT_LOOKUP_MS
 
         is_outdated = time.monotonic() - self._looked_up_s > CLIENT_LOOKUP_MS / 1_000
         if is_outdated and any(target.ip for target in self.targets):
@@ -366,8 +366,8 @@ class WritingNodes(FailoverNodes):
 
 async def probe(client: NodeCalls) -> None:
     """Raise `ClientUnavailable` unless the server answers promptly, with any status."""
+    from aspen.base.limits import CLIENT_PROBE_MS
     from aspen.client.calls import parse_url
-    from aspen.limits import CLIENT_PROBE_MS
     from aspen.operations.admin import HEALTHZ
 
     path = parse_url(str(client.base)).path + HEALTHZ.path

@@ -25,7 +25,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.durations import parse_duration
 from aspen.base.files import describe_os_error, read_text
 from aspen.client.instance_checks import ConsulCheck

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.command import Group, IfAbsent, argument, option
 from aspen.cli.common import Nodes, WritingNodes, warn
 from aspen.cli.failures import already_exists

@@ -49,7 +49,8 @@ def _prepare() -> None:
 
 def _may_be_lazy(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:
     """Whether a module's imports may wait for their first use. Other modules may rely on side effects."""
-    if importer is None or importer == "aspen.client.connection":  # It imports inside `deferring`.
+    # These two keep a library from importing another, which works only while they are being imported.
+    if importer is None or importer in ("aspen.client.connection", "aspen.base.telemetry.logs"):
         return False
     return importer.partition(".")[0] in sys.stdlib_module_names or importer.startswith(_LAZY_PACKAGES)
 

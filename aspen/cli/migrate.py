@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.base.files import read_text
+from aspen.base.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
@@ -21,12 +22,11 @@ from aspen.cli.ptr import Publish
 from aspen.cli.zone.compare import KeyFile, difference_lines
 from aspen.cli.zone.options import ZoneSettings
 from aspen.errors import InputError, ZoneError
-from aspen.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import NodeClient
     from aspen.migrate import MigrationReport, ServerDescription, ViewReport, ZoneReport
-    from aspen.migrate.core.description import Progress
+    from aspen.tools.migrate.core.description import Progress
 
 app = Group("Move a whole BIND, PowerDNS, Knot, NSD or iroh-dns-server into the cluster.")
 
@@ -145,7 +145,7 @@ def axfr(
     would notice a difference, also in a dry run.
     """
     from aspen.migrate import read_axfr
-    from aspen.migrate.key_files import read_tsig_key
+    from aspen.tools.migrate.key_files import read_tsig_key
 
     key = None if key_file is None else read_tsig_key(key_file)
     zones = [*(zone or ()), *(_read_zone_list(zone_list) if zone_list else ())]

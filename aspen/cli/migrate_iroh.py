@@ -1,4 +1,4 @@
-"""`aspen migrate iroh-dns-server`. `aspen.migrate.iroh` does the work."""
+"""`aspen migrate iroh-dns-server`. `aspen.tools.migrate.iroh` does the work."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from aspen.base.limits import MIGRATE_SHOWN_DIFFERENCES
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, printable
 from aspen.cli.dry_run import DryRun
 from aspen.cli.failures import Exit
 from aspen.cli.migrate_findings import action_lines, remark_lines, verdict
 from aspen.errors import AspenError, InputError
-from aspen.limits import MIGRATE_SHOWN_DIFFERENCES
 
 if TYPE_CHECKING:
-    from aspen.migrate.iroh.apply import IrohReport
-    from aspen.migrate.iroh.config import IrohServer
-    from aspen.migrate.iroh.packets import PacketReport
-    from aspen.migrate.iroh.zones import OriginReport
+    from aspen.tools.migrate.iroh.apply import IrohReport
+    from aspen.tools.migrate.iroh.config import IrohServer
+    from aspen.tools.migrate.iroh.packets import PacketReport
+    from aspen.tools.migrate.iroh.zones import OriginReport
 
 
 def iroh_dns_server(
@@ -57,9 +57,9 @@ def iroh_dns_server(
     """
     import msgspec
 
-    from aspen.migrate.iroh.apply import migrate_iroh
-    from aspen.migrate.iroh.config import read_server
-    from aspen.migrate.iroh.store import read_payloads
+    from aspen.tools.migrate.iroh.apply import migrate_iroh
+    from aspen.tools.migrate.iroh.config import read_server
+    from aspen.tools.migrate.iroh.store import read_payloads
 
     if cert_dir is not None and (dry_run or not (config_only or standby)):
         raise InputError("--cert-dir needs --config-only or --standby, and can't be used with --dry-run")
@@ -88,7 +88,7 @@ def iroh_dns_server(
 
 def _move_only_zones(nodes: Nodes, server: IrohServer, *, dry_run: bool) -> None:
     """Endpoints publish their packets again, but only if the relay's name has an address."""
-    from aspen.migrate.iroh.zones import move_origins
+    from aspen.tools.migrate.iroh.zones import move_origins
 
     try:
         zones = nodes.call_async(lambda client: move_origins(client, server.config.dns, dry_run=dry_run))
@@ -103,7 +103,7 @@ def _move_only_zones(nodes: Nodes, server: IrohServer, *, dry_run: bool) -> None
 def _prepare(nodes: Nodes, server: IrohServer, cert_dir: Path | None, *, standby: bool) -> None:
     import msgspec
 
-    from aspen.migrate.iroh.prepare import prepare
+    from aspen.tools.migrate.iroh.prepare import prepare
 
     preparation = prepare(server, cert_dir, standby=standby)
     nodes.show(msgspec.to_builtins(preparation), preparation.config.rstrip())

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from msgspec import to_builtins
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, read_stdin
 from aspen.cli.failures import Exit

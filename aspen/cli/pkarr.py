@@ -16,6 +16,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 from aspen import errors
 from aspen.base.decoding import NotText, decode_text
+from aspen.base.limits import (
+    DHT_LIBTORRENT_MESSAGE_BYTES,
+    PKARR_COMMAND_RETRY_MS,
+    PKARR_RECORD_FILE_BYTES,
+    PKARR_RETENTION_MS,
+)
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable, warn
@@ -23,12 +29,6 @@ from aspen.cli.durations import duration
 from aspen.cli.failures import Exit, SourcesUnavailable
 from aspen.cli.names import ParsedRecord, parse_new_records, ttl_argument
 from aspen.cli.pkarr_admin import PublicKey, key_list_commands, list_packets, parse_public_key, remove_packet
-from aspen.limits import (
-    DHT_LIBTORRENT_MESSAGE_BYTES,
-    PKARR_COMMAND_RETRY_MS,
-    PKARR_RECORD_FILE_BYTES,
-    PKARR_RETENTION_MS,
-)
 
 if TYPE_CHECKING:
     from aspen.client import responses
@@ -76,8 +76,8 @@ class RemoteOptions(Options):
 
         clients: list[Any] = [await stack.enter_async_context(PkarrRelayClient(url)) for url in self._relays]
         if self.uses_dht:
+            from aspen.base.telemetry.embedded_log import divert_log
             from aspen.config import LogFormat, LogLevel
-            from aspen.telemetry.embedded_log import divert_log
 
             divert_log(LogFormat.CONSOLE, LogLevel.WARNING)  # By default, all entries go to standard output.
             client = DhtClient(parse_bootstrap(self._bootstrap))

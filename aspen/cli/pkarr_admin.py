@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
 
+from aspen.base.limits import PKARR_LIST_DEFAULT, PKARR_LIST_MAX
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (
@@ -21,7 +22,6 @@ from aspen.cli.common import (
     progress,
 )
 from aspen.cli.durations import duration, format_age
-from aspen.limits import PKARR_LIST_DEFAULT, PKARR_LIST_MAX
 
 if TYPE_CHECKING:
     from aspen.client.calls import NodeCalls

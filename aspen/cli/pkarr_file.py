@@ -5,13 +5,13 @@ from __future__ import annotations
 from itertools import chain
 from typing import NoReturn
 
+from aspen.base.limits import PKARR_PACKET_BYTES, PKARR_RECORD_FILE_BYTES
 from aspen.cli.names import ParsedRecord
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.name import name_from_text, name_to_text, split_labels
 from aspen.dns.zones.zone_file import ZoneFileRecord, owner_text, record_text
 from aspen.errors import InputError, MasterFileError
-from aspen.limits import PKARR_PACKET_BYTES, PKARR_RECORD_FILE_BYTES
 from aspen.pkarr.core.records import parse_record
 
 

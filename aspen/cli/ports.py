@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from aspen.cli.findings import DoctorFinding, ok, problem
 from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.listeners import Listeners
-from aspen.nameserver.sockets import port_53_remedy
+from aspen.transport.sockets import port_53_remedy
 
 _MIN_USER_PORT: Final = 1024
 _MAX_PORT: Final = 65_535

@@ -134,7 +134,7 @@ def run_command(target: Any, name: str) -> None:
     except Exception as error:
         if os.environ.get(TRACEBACK_VARIABLE):
             raise
-        from aspen.telemetry.logs import redact
+        from aspen.base.telemetry.logs import redact
 
         print(f"aspen: unexpected {type(error).__name__}: {redact(str(error))}", file=sys.stderr)
         cause = "This is a bug in Aspen"

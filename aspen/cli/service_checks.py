@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.command import argument, option
 from aspen.cli.common import FailoverNodes, Output, print_table, printable, progress, warn
 from aspen.cli.dry_run import DryRun

@@ -18,7 +18,7 @@ import signal
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.systemd import ServiceManager
 from aspen.cli.common import Output, printable, warn
 from aspen.cli.consul_files import Definition, Definitions, Key

@@ -7,12 +7,12 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
+from aspen.base.limits import SERVICE_TTL_MS
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes
 from aspen.cli.durations import duration
 from aspen.cli.service_status import Reporter
 from aspen.errors import ClientNotFound, InputError
-from aspen.limits import SERVICE_TTL_MS
 
 if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
@@ -87,9 +87,9 @@ def register(
 
     from aspen.client.instance_checks import HealthCheck
     from aspen.client.services import Services, process_label
-    from aspen.net.local_addresses import machine_address
     from aspen.operations.check_grammar import parse_check
     from aspen.operations.registry import ServiceInstance, service_key, validate_instance
+    from aspen.peers.local_addresses import machine_address
 
     ttl_ms = round(ttl * 1_000)
     if file is not None:

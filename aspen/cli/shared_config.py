@@ -130,7 +130,7 @@ def _warn_about_delays(config: ClusterConfig) -> None:
 
 
 def _labels(config: ClusterConfig) -> dict[int, str]:
-    from aspen.problems.merge import member_labels
+    from aspen.cluster.health.merge import member_labels
 
     return member_labels({member.node_id: member.name for member in config.members})
 

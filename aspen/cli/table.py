@@ -15,8 +15,8 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
+from aspen.base.limits import TABLE_BATCH_ROWS
 from aspen.base.text import printable as printable
-from aspen.limits import TABLE_BATCH_ROWS
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderableType, RenderResult

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Annotated
 
+from aspen.base.limits import HTTP_CONTROL_BYTES
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, read_stdin
 from aspen.cli.durations import days_to_seconds, duration
 from aspen.cli.names import resource_argument, rule_argument
 from aspen.errors import ConfigError
-from aspen.limits import HTTP_CONTROL_BYTES
 
 if TYPE_CHECKING:
     from aspen.client import requests, responses

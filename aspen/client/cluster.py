@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from functools import partial
 from typing import Self
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.base.text import split_list, to_optional_bytes

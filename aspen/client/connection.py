@@ -12,10 +12,10 @@ from threading import Event, Thread
 
 from aspen.base.deferred import deferring
 from aspen.base.happy_eyeballs import connect
+from aspen.base.limits import CLIENT_RESPONSE_BYTES
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client.calls import NodeCalls, NodeUrl, connect_error, tls_error
 from aspen.errors import ClientError
-from aspen.limits import CLIENT_RESPONSE_BYTES
 
 with deferring("ssl", "calendar", "random"):
     import ssl

@@ -22,7 +22,7 @@ from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import Any, Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, NodeUrl, Query
 from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs

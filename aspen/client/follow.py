@@ -18,7 +18,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import astuple, replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client.calls import KvCalls
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Change, Changes, KvScan

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable
 from aspen.operations.idempotency import AUTOMATIC, KEY
 

@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client.probes import HttpOptions, Probes, describe_error, describe_status, describe_timeout
 from aspen.errors import InputError
 from aspen.operations.check_grammar import ParsedCheck, parse_check

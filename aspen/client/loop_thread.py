@@ -28,7 +28,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
-from aspen.limits import CLIENT_REQUEST_MS
+from aspen.base.limits import CLIENT_REQUEST_MS
 
 _RUNNING: Final[set[LoopThread]] = set()
 _GEVENT_WAIT_S: Final = 3_600

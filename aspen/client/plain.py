@@ -24,6 +24,7 @@ from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 
 from aspen.base.happy_eyeballs import connect
+from aspen.base.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_PROBE_MS
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client.calls import (
     NodeCalls,
@@ -38,7 +39,6 @@ from aspen.client.calls import (
 from aspen.client.connection import Connection, HTTPException, IncompleteRead, RemoteDisconnected
 from aspen.client.failover import ClusterCalls, addresses_in, starting_with
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
-from aspen.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_PROBE_MS
 
 
 class BlockingNodeClient(NodeCalls):

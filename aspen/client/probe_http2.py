@@ -11,7 +11,7 @@ from h2.connection import H2Connection
 from h2.events import DataReceived, Event, ResponseReceived, StreamEnded, StreamReset
 from h2.exceptions import H2Error
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client.probe_response import Headers, ProbeFailed, Request, ResponseReader, TextSearch
 
 _STREAM_ID: Final = 1

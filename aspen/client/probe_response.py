@@ -14,7 +14,7 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 
 _STATUS_LINE: Final = re.compile(rb"HTTP/\d(?:\.\d)?\s+(\d{3})(?!\d)", re.IGNORECASE)
 _CHUNK_SIZE: Final = re.compile(rb"\s*([0-9a-fA-F]+)")

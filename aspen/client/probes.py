@@ -14,7 +14,8 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
-from aspen import __version__, limits
+from aspen import __version__
+from aspen.base import limits
 from aspen.base.happy_eyeballs import DIAL_NEXT_S
 from aspen.client.probe_response import ProbeFailed, Request, ResponseReader
 from aspen.operations.check_grammar import DEFAULT_PORTS, ParsedCheck

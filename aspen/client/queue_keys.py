@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from aspen.limits import KV_KEY_BYTES
+from aspen.base.limits import KV_KEY_BYTES
 from aspen.operations.kv_types import KvEntry
 
 _LIMIT_SUFFIX: Final = re.compile(rb"-0(\d{4})\d*\Z")

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict, replace
 
+from aspen.base.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_TTL_MS
 from aspen.client.calls import KvCalls, check_client
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
-from aspen.limits import CLIENT_REQUEST_MS, DNS_LABEL_BYTES, SERVICE_TTL_MS
 from aspen.operations import END_IF_STALLED, checks, services
 from aspen.operations.checks import CheckConfig, CheckList, CheckRemoved, CheckStatus, CheckWritten
 from aspen.operations.registry import (

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aspen.limits import CLIENT_REQUEST_MS
+from aspen.base.limits import CLIENT_REQUEST_MS
 
 
 class ExtensibleMs(int):

@@ -19,13 +19,13 @@ from typing import Any, Protocol
 import structlog
 
 from aspen import __version__
+from aspen.base.limits import BACKUPS
 from aspen.base.spool import Spool
 from aspen.cluster.currency import Currency
 from aspen.cluster.damage import ReplicaDamage
+from aspen.cluster.health.backups import record_backup
 from aspen.cluster.proposer import ClusterProposer
 from aspen.errors import HttpError, NotReady, StorageError, StoreDamaged, with_advice
-from aspen.limits import BACKUPS
-from aspen.problems.backups import record_backup
 from aspen.raft.core.ports import Clock
 from aspen.state.kv.revisions import read_state
 from aspen.state.ports import require_data

@@ -37,7 +37,7 @@ from collections.abc import Collection, Sequence
 from statistics import median_low
 from typing import NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.raft.core.ports import Clock
 
 

@@ -14,8 +14,8 @@ import structlog
 
 from aspen.base import linux
 from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
+from aspen.base.limits import STATE_FILE_BYTES
 from aspen.cluster.clock import ClusterClock, Jump
-from aspen.limits import STATE_FILE_BYTES
 from aspen.raft.core.ports import Clock
 from aspen.state.rewind import stored_time_ms
 from aspen.state.store.environment import Store

@@ -14,7 +14,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 
 
 class Currency(StrEnum):

@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
-from aspen.limits import STATE_FILE_BYTES
+from aspen.base.limits import STATE_FILE_BYTES
 
 log = structlog.get_logger("aspen.check")
 

@@ -19,7 +19,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cluster.damage import ReplicaDamage
 from aspen.cluster.dispute import Dispute, read_dispute, write_dispute
 from aspen.cluster.hash_check import LocalHashes, reports_damage

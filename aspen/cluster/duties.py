@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, Protocol
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog, describe_error
 from aspen.base.tasks import Tasks
 from aspen.errors import LevelTooLow, ProposalError, invariant

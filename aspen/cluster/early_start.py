@@ -23,7 +23,6 @@ from aspen.config.joined import read_joined
 from aspen.config.sections import DnsServerConfig
 from aspen.dns.answer.settings import CookiePolicy, DnsSettings, RrlSettings, Staleness
 from aspen.errors import BindError, StorageError
-from aspen.nameserver.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
 from aspen.nameserver.udp import UdpWorkers
 from aspen.nameserver.udp_answers import WorkerMetric
 from aspen.state.level import check_level
@@ -31,6 +30,7 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import DataDirectoryLock
 from aspen.state.store.preload import Preloader
 from aspen.state.store.status_page import StatusPage
+from aspen.transport.sockets import adopt_udp, bind_each, bind_udp_and_tcp, port_53_remedy
 
 
 def dns_settings(config: ClusterBootstrapConfig) -> DnsSettings:

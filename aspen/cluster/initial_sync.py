@@ -18,8 +18,8 @@ from typing import Final
 import structlog
 
 from aspen.base.files import sync_directory
+from aspen.base.limits import INITIAL_SYNC_RETRY_MS
 from aspen.errors import ProposalError, StorageError
-from aspen.limits import INITIAL_SYNC_RETRY_MS
 from aspen.state.store.environment import META_APPLIED, Store
 
 log = structlog.get_logger("aspen.node")

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 
 
 class LagCause(StrEnum):

@@ -14,7 +14,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import LevelTooLow, ProposalError
 from aspen.state.level import FIRST_LEVEL, MEMBER_LEVELS, cluster_level, describe_low_level
 from aspen.state.settings import LmdbSettings

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.state.zones.serving import put_serial

@@ -8,14 +8,14 @@ from typing import ClassVar, Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.cluster.clock import ClusterClock
 from aspen.cluster.level import member_process
 from aspen.config import ClusterBootstrapConfig
 from aspen.raft.core.admission import may_take_over
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.cluster import Consensus
+from aspen.raft.shell.consensus import Consensus
 from aspen.state.member_config import MemberConfig, MemberConfigs, Needs
 from aspen.state.settings import LmdbSettings
 

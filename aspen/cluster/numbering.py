@@ -15,7 +15,7 @@ from __future__ import annotations
 from random import Random
 from typing import NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 
 
 class Numbering(NamedTuple):

@@ -33,9 +33,9 @@ from typing import IO, Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from aspen import limits
-from aspen.audit.membership import record_new_cluster
+from aspen.base import limits
 from aspen.base.files import describe_denied_access, directory_contents
+from aspen.cluster.audit.membership import record_new_cluster
 from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.cluster.lost_serials import skip_lost_serials
 from aspen.cluster.numbering import Numbering, choose_numbering
@@ -46,7 +46,13 @@ from aspen.identity import Identity
 from aspen.raft.core.messages import Entry, EntryKind, HardState, decode_conf_change
 from aspen.raft.core.ports import MARKER, open_envelope
 from aspen.raft.core.roster import CLUSTER_ID_BYTES, Member, Roster, decode_context, single_member_roster
-from aspen.raft.node.storage import LocalRaftState, NodeRecord, RaftStorage, copy_local_state, put_local_state
+from aspen.raft.shell.storage import (
+    LocalRaftState,
+    NodeRecord,
+    RaftStorage,
+    copy_local_state,
+    put_local_state,
+)
 from aspen.state.audit.table import AuditTable
 from aspen.state.kv.leases import clear_checkpoints
 from aspen.state.kv.revisions import skip_lost_revisions, stored_revision

@@ -11,17 +11,17 @@ import asyncio
 from pathlib import Path
 
 from aspen.base.dial_outcomes import Outcome
+from aspen.base.limits import NET_DIAL_MS
 from aspen.config import is_address
-from aspen.discovery.lookups import AddressCache
 from aspen.errors import AspenError
 from aspen.identity import Address, EndpointId, Identity
-from aspen.limits import NET_DIAL_MS
-from aspen.net import udp
-from aspen.net.address_book import AddressBook
-from aspen.net.endpoint import Endpoint
-from aspen.net.local_addresses import is_local_address
+from aspen.peers.address_book import AddressBook
+from aspen.peers.discovery.lookups import AddressCache
+from aspen.peers.endpoint import Endpoint
+from aspen.peers.local_addresses import is_local_address
 from aspen.raft.core.roster import Roster
-from aspen.raft.node.recovery import has_majority
+from aspen.raft.shell.recovery import has_majority
+from aspen.transport.quic import udp
 
 
 async def require_lost_majority(data_dir: Path, node_id: int, roster: Roster) -> None:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 
 
 class Stage(IntEnum):

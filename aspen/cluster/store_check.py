@@ -21,7 +21,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.damage import UNVERIFIED_FILE
 from aspen.errors import StorageError, StoreDamaged

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv6Network, ip_network
 from typing import Final
 
+from aspen.base.limits import CONFIG_TEXT_CHARS
 from aspen.base.networks import NEGATION, Networks, exclusions_error, is_negated
 from aspen.config.values import short_repr, shortened
-from aspen.limits import CONFIG_TEXT_CHARS
 
 _LOCALHOST: Final = Networks(["127.0.0.1", "::1"])
 _SHORTEST_PREFIX: Final = {4: 8, 6: 16}

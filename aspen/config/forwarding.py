@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.addresses import unmapped_ip
 from aspen.base.networks import Networks, is_negated
 from aspen.config.client_addresses import describe_networks, own_network_errors

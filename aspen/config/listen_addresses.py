@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from itertools import combinations
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.addresses import describe_overlap, includes_host
 from aspen.config.values import (
     is_address,

@@ -12,8 +12,8 @@ from typing import Any, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS, describe_os_error, read_bounded, replace_file
+from aspen.base.limits import STATE_FILE_BYTES
 from aspen.errors import ConfigError
-from aspen.limits import STATE_FILE_BYTES
 
 RECEIVED_FILE: Final = "received-settings.json"
 

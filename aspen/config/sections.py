@@ -11,9 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from aspen.config.values import Shared, SharedAtStart, short_repr
-from aspen.errors import ConfigError
-from aspen.limits import (
+from aspen.base.limits import (
     DHT_PUBLISH_MAX_PER_S,
     DHT_PUBLISH_PER_S,
     DNS_MAX_STALE_MS,
@@ -23,6 +21,8 @@ from aspen.limits import (
     PKARR_MAX_PACKETS,
     PKARR_RETENTION_MS,
 )
+from aspen.config.values import Shared, SharedAtStart, short_repr
+from aspen.errors import ConfigError
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 

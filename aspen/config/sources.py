@@ -24,6 +24,7 @@ import msgspec
 from aspen.base.decoding import NotText, decode_text
 from aspen.base.durations import parse_duration
 from aspen.base.files import describe_os_error, read_bounded
+from aspen.base.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 from aspen.config.cluster import TIMINGS, ClusterBootstrapConfig, check, setting_types
 from aspen.config.joined import JOINED_FILE, JOINED_SETTINGS, with_joined
 from aspen.config.listen_addresses import LISTEN_SETTINGS
@@ -31,7 +32,6 @@ from aspen.config.sections import DnsServerConfig, HttpsConfig, IrohConfig, Pkar
 from aspen.config.sso import SsoConfig
 from aspen.config.values import COOKIE_DIFFERS, TomlError, read_toml, shortened, wrong_type_message
 from aspen.errors import ConfigError
-from aspen.limits import CONFIG_PROBLEMS_LISTED, CONFIG_SHOWN_CHARS, CONFIG_TEXT_CHARS, SECRET_FILE_BYTES
 
 PREFIX: Final = "ASPEN_"
 CONFIG_VARIABLE: Final = "ASPEN_CONFIG"

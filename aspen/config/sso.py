@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import CONFIG_TEXT_CHARS
 from aspen.base.networks import LOOPBACK, NEGATION, Networks, is_negated
 from aspen.config.client_addresses import describe_networks, only_negations_errors
 from aspen.config.values import short_repr, shortened
 from aspen.errors import ConfigError
-from aspen.limits import CONFIG_TEXT_CHARS
 
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9-]+")
 _SIGN_OUT_URL: Final = re.compile(r"(https?://[^/\s]|/)\S*")

@@ -30,7 +30,7 @@ from typing import (
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.addresses import split_host_port
 from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import read_bounded
@@ -102,19 +102,6 @@ class ControlBackend(StrEnum):
 class Profile(StrEnum):
     DEFAULT = "default"
     LAN = "lan"
-
-
-class LogFormat(StrEnum):
-    AUTO = "auto"
-    CONSOLE = "console"
-    JSON = "json"
-
-
-class LogLevel(StrEnum):
-    DEBUG = "debug"
-    INFO = "info"
-    WARNING = "warning"
-    ERROR = "error"
 
 
 class Sharing(Enum):

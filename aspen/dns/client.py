@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 import aiohttp
 from yarl import URL
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.addresses import split_host_port
 from aspen.base.bodies import read_body
 from aspen.base.files import read_bounded

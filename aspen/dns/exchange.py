@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Self
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import readable
 from aspen.dns.wire.message import matches_query
 from aspen.dns.wire.tsig import AnswerVerifier, TsigKey, TsigSigner

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import IO, Final
 
 from aspen.base.decoding import NotText, TextDecoder
+from aspen.base.limits import CLIENT_IMPORT_BYTES, FORMAT_DETECTION_BYTES, ZONE_FILE_INCLUDE_DEPTH
 from aspen.errors import ConfigError, InputError
-from aspen.limits import CLIENT_IMPORT_BYTES, FORMAT_DETECTION_BYTES, ZONE_FILE_INCLUDE_DEPTH
 
 _INCLUDE: Final = re.compile(r"\$(?<=^\$)INCLUDE\b(.*)", re.IGNORECASE | re.MULTILINE)
 """Matches `$INCLUDE` at the start of a line. A pattern that begins with `^` would search far more slowly."""

@@ -18,7 +18,7 @@ from enum import StrEnum
 from math import inf
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.batch_reader import BatchReader
 from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import UNKNOWN_ADDRESS, packed_address, unmapped
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks, settle, wait_at_most

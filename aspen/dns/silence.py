@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.dns.exchange import Server
 

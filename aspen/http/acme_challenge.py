@@ -16,7 +16,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.operations import BINARY, OCTETS, Operation, PathParameter, Permission
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.settings import LmdbSettings
-from aspen.tls.acme import CHALLENGES
+from aspen.transport.tls.acme import CHALLENGES
 
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{20,128}")
 _GET: Final = Operation(

@@ -19,12 +19,12 @@ from contextvars import copy_context
 from typing import Any
 
 from aspen.base.eventual import Promise
+from aspen.base.telemetry.tracing import RequestClient, Trace
 from aspen.errors import NoLeader
 from aspen.http.submitter import Submitter
 from aspen.state.commands import Command
 from aspen.state.kv.commands import KvBatchResult
 from aspen.state.packets.commands import PacketsResult
-from aspen.telemetry.tracing import RequestClient, Trace
 
 
 class _Write[T]:

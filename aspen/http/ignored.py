@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 import structlog
 
+from aspen.base.limits import IGNORED_INPUT_LOG_BURST, IGNORED_INPUT_LOG_PER_S
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.http.server.routing import Caller
-from aspen.limits import IGNORED_INPUT_LOG_BURST, IGNORED_INPUT_LOG_PER_S
 
 log = structlog.get_logger("aspen.http")
 

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import KV_KEY_BYTES
 from aspen.http.server.request import Query, bad_query
-from aspen.limits import KV_KEY_BYTES
 from aspen.operations import NUMBER_MAX, kv
 from aspen.operations.kv import Cursor
 from aspen.state.kv.reader import KvRange, prefix_range

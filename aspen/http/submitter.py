@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from aspen.base.eventual import Eventual, Promise
+from aspen.base.telemetry.tracing import Trace
 from aspen.state.commands import Command, Result
 from aspen.state.ports import Consistency, Proposer
-from aspen.telemetry.tracing import Trace
 
 
 class Submitter(Proposer, Protocol):

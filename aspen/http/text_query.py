@@ -6,9 +6,9 @@ import ipaddress
 import re
 from contextlib import suppress
 
+from aspen.base.limits import ZONE_SEARCH_CHARS
 from aspen.dns.text.lenient import ascii_name
 from aspen.errors import InputError
-from aspen.limits import ZONE_SEARCH_CHARS
 
 
 def compile_text_query(text_untrusted: str) -> re.Pattern[str]:

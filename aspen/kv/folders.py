@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.errors import InputError, KeyValueStoreError, Overloaded
 from aspen.kv.lease_keeper import LeaseKeeper

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.eventual import Eventual, then
 from aspen.errors import KeyValueStoreError
 from aspen.http.server.request import freshness_headers

@@ -20,7 +20,7 @@ import heapq
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from aspen.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
+from aspen.base.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
 from aspen.state.kv.commands import LeaseCheckpoint, LeaseExpire
 from aspen.state.kv.leases import KvLease, LmdbLeases
 

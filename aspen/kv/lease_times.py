@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from aspen.limits import LEASE_BATCH, LEASE_READ_BATCH
+from aspen.base.limits import LEASE_BATCH, LEASE_READ_BATCH
 from aspen.state.kv.leases import KvLease, LmdbLeases
 
 LEASE_FRAME: Final = b"\xc1lease"

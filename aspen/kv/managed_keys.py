@@ -14,7 +14,7 @@ from aspen.state.kv.reader import KvRange
 
 
 class ManagedKeys(Protocol):
-    """The keys that the cluster writes itself. See `aspen.checks.store.CheckStore` for the methods."""
+    """The keys that the cluster writes itself. `services.checks.store.CheckStore` has the methods."""
 
     def manages(self, key: bytes) -> bool: ...
 

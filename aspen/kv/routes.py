@@ -16,8 +16,9 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.eventual import Eventual, resolve, then
+from aspen.base.limits.format import KV_BATCH_COMMANDS
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.batcher import Batcher
 from aspen.http.key_ranges import encode_cursor, parse_cursor, parse_range
@@ -32,7 +33,6 @@ from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys, require_unmanaged
 from aspen.kv.requests import build_txn
 from aspen.kv.watches import WatchHub
-from aspen.limits.format import KV_BATCH_COMMANDS
 from aspen.operations import OCTETS, kv, kv_types
 from aspen.operations.kv import Cursor
 from aspen.state.commands import Command, Rejected

@@ -28,7 +28,7 @@ from contextlib import contextmanager
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import AspenError, KeyValueStoreError
 from aspen.http.server.sse import FanOut, encode_event
 from aspen.kv.responses import ChangesEvent, WatchedChange

@@ -17,7 +17,9 @@ import structlog
 
 from aspen.base.eventual import Eventual
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
 from aspen.base.networks import UNKNOWN_ADDRESS, unmapped
+from aspen.base.telemetry.slow_log import SlowLog
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.respond import DnsTransport, error_reply, servfail
 from aspen.dns.answer.response_stats import ResponseTally
@@ -26,11 +28,9 @@ from aspen.dns.wire.cookies import Cookie, CookieMaker, add_cookie, extract_cook
 from aspen.dns.wire.message import Query, parse_ordinary_query, with_recursion_available
 from aspen.dns.wire.padding import PADDING, option_codes, padded
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_FAILURE_LOG_MS, DNS_TCP_MESSAGE_BYTES
 from aspen.nameserver.dht_fallback import UnknownKey
 from aspen.nameserver.forward import Defer, Receipt, Send, is_signed_query, may_ask_upstream
 from aspen.nameserver.upstream import UpstreamAnswers, UpstreamReply
-from aspen.telemetry.slow_log import SlowLog
 
 log = structlog.get_logger("aspen.dns.answers")
 

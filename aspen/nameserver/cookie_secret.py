@@ -15,9 +15,9 @@ from typing import Final
 import structlog
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
 from aspen.dns.wire.cookie_secrets import SECRET_BYTES, CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
-from aspen.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
 from aspen.state.ports import Proposer
 from aspen.state.setting_kinds import Setting, msgpack_codec
 from aspen.state.settings import LmdbSettings

@@ -28,20 +28,20 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from aspen.base.linux import IP_PKTINFO
-from aspen.base.networks import Networks, unmapped
-from aspen.errors import ProxyHeaderError
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_QUERY_BYTES,
     DNS_UDP_BATCH,
     DNS_UDP_EDNS_BYTES,
     DNS_UDP_LARGE_BYTES,
     PROXY_HEADER_BYTES,
 )
+from aspen.base.linux import IP_PKTINFO
+from aspen.base.networks import Networks, unmapped
+from aspen.errors import ProxyHeaderError
 from aspen.nameserver.forward import ForwardedDatagram
-from aspen.nameserver.sockets import Ancillary, is_wildcard
-from aspen.tcp.proxies import Proxies, socket_address
-from aspen.tcp.proxy_header import client_address, parse_header
+from aspen.transport.sockets import Ancillary, is_wildcard
+from aspen.transport.tcp.proxies import Proxies, socket_address
+from aspen.transport.tcp.proxy_header import client_address, parse_header
 
 SLOT_BYTES: Final = 8_256
 """The size of a payload slot. It holds any reply, and reveals a datagram that is too large to be a query."""

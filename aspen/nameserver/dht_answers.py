@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.base.networks import packed_address, unmapped
 from aspen.dns.answer.respond import DnsTransport, size_limit
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.dns.wire.message import EDE_OTHER, add_option, extended_error, parse_query
-from aspen.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.nameserver.dht_fallback import answer_with_lookups, uses_external_data
 from aspen.nameserver.forward import DatagramHandler, Defer, Receipt, Send, needs_node
 from aspen.nameserver.udp_answers import UdpAnswers

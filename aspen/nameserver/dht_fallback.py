@@ -18,10 +18,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from aspen.base.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
 from aspen.base.ratelimit import rate_limit_key
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
-from aspen.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
 from aspen.state.packets.overdue import Choice
 
 _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import Rate, SharedRateLimiter
 from aspen.base.send_queue import send_queue_bytes
 from aspen.dns.answer.settings import Policy
@@ -32,7 +32,7 @@ from aspen.dns.wire.message import (
 from aspen.dns.wire.name import HEADER_BYTES, read_name
 from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
-from aspen.nameserver.sockets import Ancillary
+from aspen.transport.sockets import Ancillary
 
 # Byte patterns that must occur in a message that is a transfer request or has a TSIG record. They are
 # searched with `find`, because `in` raises and catches an exception internally.

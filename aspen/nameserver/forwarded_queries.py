@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.batch_reader import BatchReader
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key

@@ -10,7 +10,7 @@ payload size instead. Large replies are fragmented and amplify reflection attack
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.dns.wire.message import parse_query

@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS, read_bounded
+from aspen.base.limits import STATE_FILE_BYTES
 from aspen.dns.answer.cluster_records import PublishedNode
-from aspen.limits import STATE_FILE_BYTES
 
 _FILE: Final = "dns-nodes"
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[PublishedNode, ...])

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
+from aspen.base.limits import SETTING_VALUE_BYTES
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.errors import SigningKeyUnusable
-from aspen.limits import SETTING_VALUE_BYTES
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.tables import ZoneInfo, ZoneTables

@@ -6,7 +6,7 @@ them. A short pause fills the next batch instead. There is none at lower rates, 
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 
 
 class Pacer:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import unmapped
 from aspen.dns.answer.client_subnet import echoed_subnet
 from aspen.dns.answer.response_stats import response_code

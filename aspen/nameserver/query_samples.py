@@ -15,8 +15,8 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import QUERY_BACKLOG_BYTES, QUERY_MESSAGE_BYTES
 from aspen.dns.answer.views import Subnet, ViewNames
-from aspen.limits import QUERY_BACKLOG_BYTES, QUERY_MESSAGE_BYTES
 
 
 class Sample(msgspec.Struct, array_like=True, gc=False):

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.service_names import Instance, Instances, encode_instance
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import HistoryPosition, LmdbKvSource

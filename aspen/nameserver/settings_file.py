@@ -9,9 +9,9 @@ from typing import Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS, read_bounded
+from aspen.base.limits import STATE_FILE_BYTES
 from aspen.dns.answer.settings import DnsSettings
 from aspen.errors import StorageError
-from aspen.limits import STATE_FILE_BYTES
 
 _FILE: Final = "dns-settings"
 

@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import UNKNOWN_ADDRESS, packed_address
 from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.base.ratelimit import client_key
@@ -31,9 +31,9 @@ from aspen.dns.cache.responder import Responder
 from aspen.dns.wire.message import parse_ordinary_query
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.forward import CONNECTION_CLOSED, STOPPED_READING, Defer, Receipt, needs_deferring
-from aspen.tcp.acceptor import Acceptor
-from aspen.tcp.pool import ConnectionPool
-from aspen.tcp.proxies import Proxies
+from aspen.transport.tcp.acceptor import Acceptor
+from aspen.transport.tcp.pool import ConnectionPool
+from aspen.transport.tcp.proxies import Proxies
 
 log = structlog.get_logger("aspen.dns.stream")
 

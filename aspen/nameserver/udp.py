@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings
@@ -33,9 +33,9 @@ from aspen.nameserver.forward import (
 )
 from aspen.nameserver.forwarded_queries import ForwardedQueries, UpstreamHandler
 from aspen.nameserver.query_samples import SampleChannel
-from aspen.nameserver.sockets import group_by_address
 from aspen.nameserver.udp_answers import UdpAnswers
 from aspen.nameserver.worker import WorkerOptions
+from aspen.transport.sockets import group_by_address
 
 log = structlog.get_logger("aspen.dns.udp")
 

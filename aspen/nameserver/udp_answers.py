@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.respond import DnsTransport, error_reply, servfail
 from aspen.dns.answer.response_stats import EXTENDED_RCODES, RESPONSE_WORDS, ResponseTally, response_code
 from aspen.dns.answer.rrl import RateDecision, ResponseRateLimiter, truncate_reply

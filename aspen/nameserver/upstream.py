@@ -29,10 +29,11 @@ from enum import StrEnum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import packed_address, unmapped
 from aspen.base.ratelimit import client_key
 from aspen.base.tasks import Tasks, settle
+from aspen.base.telemetry.histogram import Histogram
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext, belongs_upstream, find_rule, locate
 from aspen.dns.answer.respond import DnsTransport, Reply, answer, size_limit
@@ -80,7 +81,6 @@ from aspen.nameserver.forward import EDE_UPSTREAM_BUSY, may_ask_upstream, upstre
 from aspen.nameserver.forwarded_queries import PendingReply
 from aspen.nameserver.udp_answers import UdpAnswers
 from aspen.nameserver.upstream_routes import Route, UpstreamRoutes
-from aspen.telemetry.histogram import Histogram
 
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
 """Runs the pipeline for a query from a packed address in `forward_for`, after any read barrier."""

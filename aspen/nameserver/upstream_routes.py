@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.resolver_query import Question
 from aspen.dns.resolvers import Resolvers

@@ -38,6 +38,9 @@ if __name__ == "__main__":
 import msgspec
 import structlog
 
+from aspen.base.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
+from aspen.base.telemetry.descriptors import close_inherited
+from aspen.base.telemetry.logs import configure, set_node_id
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
@@ -45,7 +48,6 @@ from aspen.dns.answer.settings import Staleness
 from aspen.dns.cache.responder import Responder
 from aspen.dns.dnssec.online import OnlineSigning
 from aspen.errors import AspenError, StorageError, invariant
-from aspen.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
 from aspen.nameserver.cookie_secret import read_cookie_maker
 from aspen.nameserver.datagrams import Datagrams
 from aspen.nameserver.dht_fallback import ForwardingPacketSource
@@ -66,8 +68,6 @@ from aspen.state.store.environment import Store
 from aspen.state.store.status_page import CHANGES, EPOCH, HEARTBEAT_COUNTER, NOTICES, StatusPage
 from aspen.state.zones.reader import SharedSnapshotZones
 from aspen.state.zones.view_reader import ViewReader
-from aspen.telemetry.descriptors import close_inherited
-from aspen.telemetry.logs import configure, set_node_id
 
 log = structlog.get_logger("aspen.dns.worker")
 

@@ -22,18 +22,20 @@ from cryptography import x509
 from msgspec.structs import replace
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.telemetry.metrics import counter, gauge
 from aspen.cluster.duties import LeaderTask
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.merge import member_labels
+from aspen.cluster.health.report import Observation
 from aspen.cluster.level import Process, member_process
 from aspen.cluster.member_configs import describe_unequal
 from aspen.config import HttpsConfig, format_address, is_loopback
 from aspen.config.sections import STANDARD_HTTPS_PORT
 from aspen.errors import CertificateError, StorageError
 from aspen.http.acme_challenge import add_acme_challenge
-from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
-from aspen.identity.key_encryption import KeyEncryptor
-from aspen.nameserver.sockets import bind_tcp
 from aspen.node.acme_dns import AcmeRecords, NameInspector
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
@@ -41,15 +43,13 @@ from aspen.node.http import Http
 from aspen.node.replication import Replication
 from aspen.node.status import Reachability
 from aspen.node.tls import Tls
-from aspen.problems import codes
-from aspen.problems.merge import member_labels
-from aspen.problems.report import Observation
-from aspen.telemetry.metrics import counter, gauge
-from aspen.tls.acme import NOT_INSTALLED, AcmeRenewalTask, is_installed
-from aspen.tls.certificates import Bundle, ClusterSource, certificate_metrics
-from aspen.tls.contexts import ClusterOffer
-from aspen.tls.order_conditions import Conditions
-from aspen.tls.order_selection import CertificateRequest, HttpsSettings, requested_certificate
+from aspen.state.key_encryption import KeyEncryptor
+from aspen.transport.sockets import bind_tcp
+from aspen.transport.tls.acme import NOT_INSTALLED, AcmeRenewalTask, is_installed
+from aspen.transport.tls.certificates import Bundle, ClusterSource, certificate_metrics
+from aspen.transport.tls.contexts import ClusterOffer
+from aspen.transport.tls.order_conditions import Conditions
+from aspen.transport.tls.order_selection import CertificateRequest, HttpsSettings, requested_certificate
 
 log = structlog.get_logger("aspen.tls")
 

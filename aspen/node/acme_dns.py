@@ -15,7 +15,7 @@ from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import CertificateError, NetworkError, ZoneError
 from aspen.nameserver.dht_fallback import UnknownKey
-from aspen.tls.order_conditions import NameAddresses, delegation_records
+from aspen.transport.tls.order_conditions import NameAddresses, delegation_records
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor

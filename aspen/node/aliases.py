@@ -9,26 +9,26 @@ from typing import Any
 import lmdb
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog
+from aspen.base.telemetry.metrics import gauge
 from aspen.cluster.duties import LeaderTask
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.report import Observation
+from aspen.cluster.health.routes import zone_subject
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import PlainDns
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import StorageError
-from aspen.http.admin.health import Check, HealthState
-from aspen.http.admin.problems import zone_subject
 from aspen.http.permissions import ALL_ZONES
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
-from aspen.problems import codes
-from aspen.problems.report import Observation
 from aspen.state.member_config import Needs
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
-from aspen.telemetry.metrics import gauge
 from aspen.zones.aliases.changes import ChangeCounters
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from aspen.zones.aliases.reader import Aliases

@@ -6,14 +6,14 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.audit.reader import AuditReader
-from aspen.audit.retention import AuditRetention
+from aspen.base.telemetry.metrics import gauge
+from aspen.cluster.audit.reader import AuditReader
+from aspen.cluster.audit.retention import AuditRetention
 from aspen.cluster.duties import LeaderTask
 from aspen.http.server.listeners import HttpServer
 from aspen.node.base import Part
 from aspen.operations.audit import AUDIT
 from aspen.state.audit.table import AuditTable
-from aspen.telemetry.metrics import gauge
 
 
 class NodeAudit(Part):

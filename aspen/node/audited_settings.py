@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from aspen.checks.store import CHECK_CONFIGS
 from aspen.cluster.live_config import SHARED_VALUES
+from aspen.cluster.notifications.destinations import DESTINATIONS, RECORDS
 from aspen.http.grants import GRANTS
 from aspen.http.revoked_secrets import REVOKED_SECRETS
 from aspen.http.tokens import HAS_SUPPLIED_SECRETS, STORED_TOKENS
-from aspen.notifications.destinations import DESTINATIONS, RECORDS
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
+from aspen.services.checks.store import CHECK_CONFIGS
 from aspen.state.overdue_work import OVERDUE_WORK
 from aspen.state.setting_kinds import Declaration
 from aspen.state.zones.aliases import STORED_ALIASES

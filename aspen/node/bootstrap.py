@@ -3,9 +3,9 @@
 `join_or_bootstrap` runs before the node starts, and records the outcome in `joined.toml`.
 
 `AutoCluster` implements `auto_cluster`, in which nodes that share only the cluster secret bootstrap a cluster
-together. The protocol is in `aspen.discovery.core.bootstrap`; this module runs it on the node's QUIC port.
-Nodes find each other through the usual sources (`aspen.discovery.sources`), and pass on the addresses that
-they know.
+together. The protocol is in `aspen.peers.discovery.core.bootstrap`; this module runs it on the node's QUIC
+port. Nodes find each other through the usual sources (`aspen.peers.discovery.sources`), and pass on the
+addresses that they know.
 
 One node proposes the initial membership, and the others promise to wait for that proposal. A node persists
 its promise in `<data_dir>/founding.json`, so it can be restarted at any time.
@@ -25,33 +25,18 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import DECODE_ERRORS, read_bounded, replace_file
 from aspen.base.tasks import Tasks
+from aspen.base.telemetry.logs import register_secrets
 from aspen.base.z32 import encode_key
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import was_replaced
 from aspen.config import ClusterBootstrapConfig, parse_peer
 from aspen.config.joined import JOINED_FILE, Joined, read_joined, with_joined, write_joined
 from aspen.config.received import Received, write_received
-from aspen.discovery.core.bootstrap import (
-    BootstrapCore,
-    BootstrapRecord,
-    ClusterExists,
-    Decided,
-    decode,
-    encode,
-)
-from aspen.discovery.core.gossip import Peer
-from aspen.discovery.core.join import Ticket
-from aspen.discovery.sources import Sources, create_dht_client
 from aspen.errors import ConfigError, InputError
 from aspen.identity import ClusterSecrets, Identity
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_BOOTSTRAP, Endpoint
-from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.udp import SocketAddress, host_and_port
 from aspen.node.join import (
     Admission,
     JoinClient,
@@ -64,12 +49,27 @@ from aspen.node.join import (
 )
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.peering import Peering
+from aspen.peers.address_book import AddressBook
+from aspen.peers.channel import Service
+from aspen.peers.discovery.core.bootstrap import (
+    BootstrapCore,
+    BootstrapRecord,
+    ClusterExists,
+    Decided,
+    decode,
+    encode,
+)
+from aspen.peers.discovery.core.gossip import Peer
+from aspen.peers.discovery.core.join import Ticket
+from aspen.peers.discovery.sources import Sources, create_dht_client
+from aspen.peers.endpoint import ALPN_BOOTSTRAP, Endpoint
+from aspen.peers.handshake import AuthenticatedPeer
 from aspen.raft.core.roster import NO_CLUSTER, Roster
-from aspen.raft.node.cluster import Consensus
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.consensus import Consensus
+from aspen.raft.shell.storage import RaftStorage
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store
-from aspen.telemetry.logs import register_secrets
+from aspen.transport.quic.udp import SocketAddress, host_and_port
 
 log = structlog.get_logger("aspen.join")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS
 from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text, name_to_text

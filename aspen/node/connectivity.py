@@ -16,17 +16,17 @@ from typing import Literal, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.report import Observation
 from aspen.config import is_address, is_loopback
-from aspen.discovery.core.gossip import GossipCore
-from aspen.http.admin.health import Check, HealthState
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.local_addresses import is_local_address
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.network import Network
-from aspen.problems import codes
-from aspen.problems.report import Observation
+from aspen.peers.discovery.core.gossip import GossipCore
+from aspen.peers.endpoint import ALPN_RAFT
+from aspen.peers.local_addresses import is_local_address
 
 log = structlog.get_logger("aspen.node")
 

@@ -1,7 +1,7 @@
 """Peer discovery: announcing this node's addresses and finding those of other nodes.
 
 `Discovery` runs gossip, which only a running node takes part in. `NodeLookups` runs the other sources, which
-a new node uses too (`aspen.discovery.sources`). Both add their results to the node's `AddressBook`.
+a new node uses too (`aspen.peers.discovery.sources`). Both add their results to the node's `AddressBook`.
 """
 
 from __future__ import annotations
@@ -16,18 +16,11 @@ from typing import Final
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.telemetry.metrics import counters, gauge
 from aspen.base.z32 import encode_key
-from aspen.config import format_address
-from aspen.discovery.core import gossip
-from aspen.discovery.core.gossip import KINDS
-from aspen.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket, setup_nonce
-from aspen.discovery.lookups import SOURCE as CACHE_SOURCE
-from aspen.discovery.lookups import AddressCache
-from aspen.discovery.sources import Sources
-from aspen.errors import NOT_INITIALIZED, GossipError, JoinError, TicketError
-from aspen.http.admin.cluster import (
+from aspen.cluster.routes import (
     FailedHost,
     PeerAddress,
     PeerConnection,
@@ -35,20 +28,27 @@ from aspen.http.admin.cluster import (
     PeerStatus,
     add_peers,
 )
+from aspen.config import format_address
+from aspen.errors import NOT_INITIALIZED, GossipError, JoinError, TicketError
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address, ClusterSecret, EndpointId, verify
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
-from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.refusals import recent_codes
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
+from aspen.node.nat_relay import NodeRelays
 from aspen.node.network import Network
 from aspen.node.peer_addresses import published_addresses
 from aspen.node.pkarr import Dht
-from aspen.node.relay import NodeRelays
+from aspen.peers.channel import Service
+from aspen.peers.discovery.core import gossip
+from aspen.peers.discovery.core.gossip import KINDS
+from aspen.peers.discovery.core.join import NONCE_BYTES, SignedTicket, Ticket, parse_ticket, setup_nonce
+from aspen.peers.discovery.lookups import SOURCE as CACHE_SOURCE
+from aspen.peers.discovery.lookups import AddressCache
+from aspen.peers.discovery.sources import Sources
+from aspen.peers.endpoint import ALPN_GOSSIP, ALPN_RAFT, ConnectionStatus
+from aspen.peers.handshake import AuthenticatedPeer
+from aspen.peers.refusals import recent_codes
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
-from aspen.telemetry.metrics import counters, gauge
 
 log = structlog.get_logger("aspen.discovery")
 gossip_log = structlog.get_logger("aspen.gossip")
@@ -59,7 +59,7 @@ _PUBLIC_SOURCES: Final = frozenset({"membership", "gossip", "mdns", "bootstrap",
 
 
 class Discovery(Part):
-    """Gossip and tickets. Implements `aspen.http.admin.cluster.PeerSource`."""
+    """Gossip and tickets. Implements `aspen.cluster.routes.PeerSource`."""
 
     def __init__(self, node: NodeBase, network: Network, http: Http) -> None:
         super().__init__(node)

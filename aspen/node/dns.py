@@ -19,52 +19,11 @@ import structlog
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.networks import packed_address
-from aspen.cluster.duties import LeaderTask
-from aspen.cluster.early_start import bind_dns_sockets, dns_settings
-from aspen.cluster.lag import LagCause
-from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PublishedNode
-from aspen.dns.answer.lookup import AnswerContext
-from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
-from aspen.dns.answer.settings import CookiePolicy, Staleness
-from aspen.dns.cache.responder import Responder
-from aspen.dns.wire.message import Rcode
-from aspen.http.admin.health import Check, HealthState
-from aspen.http.dns.doh import DohRoutes
-from aspen.http.server.forwarded import ClientAddressResolver
-from aspen.http.server.listeners import HttpServer
-from aspen.identity import Address
-from aspen.nameserver.connection_answers import MessageAnswers, Padding
-from aspen.nameserver.cookie_secret import CookieSecretRotation, cluster_cookies
-from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
-from aspen.nameserver.dht_fallback import FallbackPacketSource
-from aspen.nameserver.forward import Defer
-from aspen.nameserver.members_file import write_nodes
-from aspen.nameserver.origin_keys import OriginKeys
-from aspen.nameserver.registry_reader import RegistryReader
-from aspen.nameserver.settings_file import write_settings
-from aspen.nameserver.sockets import is_wildcard
-from aspen.nameserver.stream import TcpServer
-from aspen.nameserver.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
-from aspen.nameserver.udp_answers import COUNTER_COUNT, WorkerMetric
-from aspen.nameserver.upstream import UpstreamReply
-from aspen.node.base import NodeBase, Part
-from aspen.node.pkarr import Dht
-from aspen.node.upstream import NodeUpstream
-from aspen.problems import codes
-from aspen.problems.report import Observation
-from aspen.queries.core.text import ClientPrefixes
-from aspen.queries.log import QueryLog
-from aspen.queries.recorder import QueryRecorder
-from aspen.raft.node.disk_faults import DiskFault
-from aspen.state.kv.reader import LmdbKvSource
-from aspen.state.packets.table import LmdbRecords
-from aspen.state.store.status_page import HEARTBEAT_COUNTER
-from aspen.state.zones.view_reader import ViewReader
-from aspen.telemetry.metrics import (
+from aspen.base.telemetry.metrics import (
     counter,
     counters,
     cumulative,
@@ -72,7 +31,48 @@ from aspen.telemetry.metrics import (
     gauges,
     process_samples,
 )
-from aspen.telemetry.slow_log import SlowLog
+from aspen.base.telemetry.slow_log import SlowLog
+from aspen.cluster.duties import LeaderTask
+from aspen.cluster.early_start import bind_dns_sockets, dns_settings
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.report import Observation
+from aspen.cluster.lag import LagCause
+from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PublishedNode
+from aspen.dns.answer.lookup import AnswerContext
+from aspen.dns.answer.response_stats import LATENCY_BOUNDS_NS, ResponseTally
+from aspen.dns.answer.settings import CookiePolicy, Staleness
+from aspen.dns.cache.responder import Responder
+from aspen.dns.wire.message import Rcode
+from aspen.http.server.forwarded import ClientAddressResolver
+from aspen.http.server.listeners import HttpServer
+from aspen.identity import Address
+from aspen.nameserver.connection_answers import MessageAnswers, Padding
+from aspen.nameserver.cookie_secret import CookieSecretRotation, cluster_cookies
+from aspen.nameserver.dht_answers import DhtAnswers, with_dht_lookups
+from aspen.nameserver.dht_fallback import FallbackPacketSource
+from aspen.nameserver.doh import DohRoutes
+from aspen.nameserver.forward import Defer
+from aspen.nameserver.members_file import write_nodes
+from aspen.nameserver.origin_keys import OriginKeys
+from aspen.nameserver.queries.core.text import ClientPrefixes
+from aspen.nameserver.queries.log import QueryLog
+from aspen.nameserver.queries.recorder import QueryRecorder
+from aspen.nameserver.registry_reader import RegistryReader
+from aspen.nameserver.settings_file import write_settings
+from aspen.nameserver.stream import TcpServer
+from aspen.nameserver.udp import InProcessUdp, UdpWorkers, WorkerHeartbeats
+from aspen.nameserver.udp_answers import COUNTER_COUNT, WorkerMetric
+from aspen.nameserver.upstream import UpstreamReply
+from aspen.node.base import NodeBase, Part
+from aspen.node.pkarr import Dht
+from aspen.node.upstream import NodeUpstream
+from aspen.raft.shell.disk_faults import DiskFault
+from aspen.state.kv.reader import LmdbKvSource
+from aspen.state.packets.table import LmdbRecords
+from aspen.state.store.status_page import HEARTBEAT_COUNTER
+from aspen.state.zones.view_reader import ViewReader
+from aspen.transport.sockets import is_wildcard
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.primary.notify import Notifier
 from aspen.zones.routes.views import QueryAsRoute

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from aspen.base.z32 import encode_key
-from aspen.checks.store import CHECK_CONFIGS
 from aspen.cluster.live_config import SHARED_VALUES
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
@@ -16,6 +15,7 @@ from aspen.http.tokens import STORED_TOKENS, check_token_name
 from aspen.operations.registry import parse_service
 from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
+from aspen.services.checks.store import CHECK_CONFIGS
 from aspen.state.idempotency.conditions import Aspect, Subject
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key

@@ -8,21 +8,21 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.cgroups import available_cores
+from aspen.base.telemetry.descriptors import file_limit
+from aspen.base.telemetry.metrics import counter, counters, gauge, gauges, process_samples
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
 from aspen.config import ClusterBootstrapConfig
-from aspen.front_end.link import Port
-from aspen.front_end.messages import Setup
-from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HTTP_ALPN
 from aspen.node.base import NodeBase, Part
 from aspen.node.http import Http
 from aspen.node.pkarr import Pkarr
 from aspen.node.tls import DOT_ALPN, EncryptedDns
-from aspen.problems import codes
+from aspen.pkarr.front_end.link import Port
+from aspen.pkarr.front_end.messages import Setup
 from aspen.state.store.available_memory import available_bytes
-from aspen.telemetry.descriptors import file_limit
-from aspen.telemetry.metrics import counter, counters, gauge, gauges, process_samples
 
 
 def default_worker_count(config: ClusterBootstrapConfig) -> int:

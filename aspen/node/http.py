@@ -7,11 +7,13 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.telemetry.descriptors import file_limit
+from aspen.base.telemetry.metrics import counter, gauge
+from aspen.base.telemetry.slow_log import SlowLog
 from aspen.errors import ConfigError
-from aspen.front_end.supervisor import Supervisor
-from aspen.http.admin.ui import add_dashboard
 from aspen.http.conditions import ConditionalRequests
+from aspen.http.dashboard import add_dashboard
 from aspen.http.grants import Grants
 from aspen.http.idempotency import IdempotentRequests
 from aspen.http.server.listeners import HttpServer
@@ -22,10 +24,8 @@ from aspen.node.base import NodeBase, Part
 from aspen.node.fingerprints import find_subject
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.tls import Tls
+from aspen.pkarr.front_end.supervisor import Supervisor
 from aspen.state.store.available_memory import available_bytes
-from aspen.telemetry.descriptors import file_limit
-from aspen.telemetry.metrics import counter, gauge
-from aspen.telemetry.slow_log import SlowLog
 
 
 def max_connections(configured: int) -> int:

@@ -14,14 +14,14 @@ from typing import Final
 import structlog
 
 from aspen.base.files import sync_directory
+from aspen.base.limits import IDENTITY_RETRY_MS, RESTART_PAUSE_MS
+from aspen.cluster.routes import Rotated, add_rotation
 from aspen.config import ClusterBootstrapConfig
 from aspen.errors import ControlPlaneError
-from aspen.http.admin.cluster import Rotated, add_rotation
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Identity
-from aspen.limits import IDENTITY_RETRY_MS, RESTART_PAUSE_MS
 from aspen.node.base import Part
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.storage import RaftStorage
 from aspen.state.store.environment import Store
 
 log = structlog.get_logger("aspen.node")

@@ -1,9 +1,9 @@
 """The client side of joining a cluster with a ticket.
 
 Before the node starts, a `JoinClient` asks the nodes listed in the ticket to add it to the cluster (see
-`aspen.discovery.core.join`). The result is written to disk (`aspen.config.joined`), so after a crash at any
-point the same command can simply be run again. The node then starts as a learner, and `Membership` requests
-its promotion once it has caught up and the cluster needs another voter.
+`aspen.peers.discovery.core.join`). The result is written to disk (`aspen.config.joined`), so after a crash at
+any point the same command can simply be run again. The node then starts as a learner, and `Membership`
+requests its promotion once it has caught up and the cluster needs another voter.
 """
 
 from __future__ import annotations
@@ -18,23 +18,29 @@ import msgspec
 import structlog
 
 from aspen.base.dial_outcomes import Outcome
+from aspen.base.limits import (
+    JOIN_ISSUER_HEAD_START_MS,
+    JOIN_RETRY_MS,
+    JOIN_SERVE_MS,
+    JOIN_TIMEOUT_MS,
+    NET_DIAL_MS,
+)
 from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.joined import Joined
 from aspen.config.received import Received
 from aspen.config.shared import local_sources
-from aspen.discovery.core import join as protocol
-from aspen.discovery.core.gossip import TOPIC_CONTEXT
-from aspen.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
 from aspen.errors import ConfigError, InputError, JoinError, TicketError
 from aspen.identity import ClusterSecret, verify
-from aspen.limits import JOIN_ISSUER_HEAD_START_MS, JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
-from aspen.net.address_book import describe_failures
-from aspen.net.channel import Channel, Service
-from aspen.net.endpoint import ALPN_JOIN, ALPN_TICKET
-from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.node.peer_addresses import published_addresses
 from aspen.node.peering import PROTOCOL_VERSION, Peering
+from aspen.peers.address_book import describe_failures
+from aspen.peers.channel import Channel, Service
+from aspen.peers.discovery.core import join as protocol
+from aspen.peers.discovery.core.gossip import TOPIC_CONTEXT
+from aspen.peers.discovery.core.join import Admitted, JoinRequest, SignedTicket, Ticket
+from aspen.peers.endpoint import ALPN_JOIN, ALPN_TICKET
+from aspen.peers.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.raft.core.roster import NO_CLUSTER
 
 log = structlog.get_logger("aspen.join")

@@ -1,10 +1,10 @@
-"""The server side of joining: admits new nodes to the cluster (see `aspen.discovery.core.join`).
+"""The server side of joining: admits new nodes to the cluster (see `aspen.peers.discovery.core.join`).
 
 There are two protocols. Clients on `ALPN_JOIN` have proven that they know the cluster secret. Clients on
 `ALPN_TICKET` present a signed ticket instead, and are untrusted until it has been checked. The server
 therefore limits their number, gives them a short deadline, and pauses after too many invalid tickets.
 
-Any member can handle a request, because `aspen.raft.node.control` forwards membership changes to the leader.
+Any member can handle a request, because `aspen.raft.shell.control` forwards membership changes to the leader.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ import msgspec
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import RateLimiter
+from aspen.base.telemetry.metrics import counters
 from aspen.base.z32 import encode_key
 from aspen.cluster.level import PROCESSES, Process
-from aspen.discovery.core import bootstrap, join
-from aspen.discovery.core.gossip import per_minute
 from aspen.errors import ControlPlaneError, InputError, Overloaded, ProposalError, TicketError
 from aspen.identity import verify
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_BOOTSTRAP, ALPN_JOIN, ALPN_TICKET
-from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.streams import FrameStream
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import gossip_topics
 from aspen.node.network import Network
+from aspen.peers.channel import Service
+from aspen.peers.discovery.core import bootstrap, join
+from aspen.peers.discovery.core.gossip import per_minute
+from aspen.peers.endpoint import ALPN_BOOTSTRAP, ALPN_JOIN, ALPN_TICKET
+from aspen.peers.handshake import AuthenticatedPeer
+from aspen.peers.streams import FrameStream
 from aspen.raft.core.roster import Roster
 from aspen.state.commands import encode_command
-from aspen.telemetry.metrics import counters
 
 log = structlog.get_logger("aspen.join")
 
@@ -136,7 +136,7 @@ class JoinServer(Part):
             )
 
     def _on_bootstrap_frame(self, peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
-        """Tell a bootstrapping node that this cluster already exists (`aspen.discovery.core.bootstrap`)."""
+        """Tell a bootstrapping node that this cluster already exists (`discovery.core.bootstrap`)."""
         roster = self._consensus.roster
         endpoint = self._network.endpoint
         if not roster.members:

@@ -22,18 +22,18 @@ import msgspec
 
 from aspen.base.networks import Networks
 from aspen.base.systemd import ActivatedSockets
+from aspen.cluster.health.checks import PUBLIC, Check, Health, HealthState, add_health
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.listen_addresses import is_loopback_only
 from aspen.errors import HttpError, NotReady
-from aspen.http.admin.health import PUBLIC, Check, Health, HealthState, add_health
 from aspen.http.server.admin_access import AdminGuard
 from aspen.http.server.listeners import PORT_SETTINGS, Listener
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import HttpLimits
-from aspen.net.address_book import Failure, describe_failures
 from aspen.operations import Permission
 from aspen.operations.admin import JOINING_CHECK, PEERS
-from aspen.tcp.proxies import Proxies
+from aspen.peers.address_book import Failure, describe_failures
+from aspen.transport.tcp.proxies import Proxies
 
 _UNGUARDED_PEERS: Final = msgspec.structs.replace(PEERS, right=Permission.PUBLIC)
 

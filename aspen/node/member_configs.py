@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from aspen.cluster.duties import LeaderTask
+from aspen.cluster.health import codes
+from aspen.cluster.health.merge import member_labels
+from aspen.cluster.health.report import Observation
 from aspen.cluster.member_configs import SettingsHandover, describe_differences
 from aspen.node.aliases import NodeAliases
 from aspen.node.base import NodeBase, Part
 from aspen.node.status import Reachability
-from aspen.problems import codes
-from aspen.problems.merge import member_labels
-from aspen.problems.report import Observation
 from aspen.state.member_config import MemberConfig, Needs
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.network import Network
+from aspen.peers.endpoint import ALPN_RAFT
+from aspen.peers.handshake import AuthenticatedPeer
 
 
 class MemberFrames:

@@ -6,18 +6,18 @@ import re
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 
-from aspen import limits
-from aspen.checks.store import CheckStore
+from aspen.base import limits
 from aspen.cluster.level import member_process
+from aspen.cluster.routes import MemberReference
 from aspen.config import is_address
 from aspen.dns.answer.cluster_records import generates_nameserver
 from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import split_view
-from aspen.http.admin.cluster import MemberReference
 from aspen.http.server.routing import Caller
 from aspen.node.base import NodeBase
+from aspen.services.checks.store import CheckStore
 from aspen.zones.routes.search import ZoneSearch
 
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import structlog
 
 from aspen import __version__
+from aspen.base.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
 from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
 from aspen.config import ClusterBootstrapConfig, format_address
@@ -17,15 +18,14 @@ from aspen.config.listen_addresses import advertised_address
 from aspen.errors import NOT_INITIALIZED, ControlPlaneError
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
-from aspen.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.handshake import AuthenticatedPeer
 from aspen.node.base import NodeBase, Part
 from aspen.node.join import Report, without_repeats
 from aspen.node.network import Network
 from aspen.node.own_addresses import OwnAddresses
 from aspen.node.peer_addresses import published_addresses
 from aspen.node.status import Reachability
+from aspen.peers.endpoint import ALPN_RAFT
+from aspen.peers.handshake import AuthenticatedPeer
 from aspen.raft.core.admission import InitialMember
 
 log = structlog.get_logger("aspen.join")

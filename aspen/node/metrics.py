@@ -16,9 +16,10 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from aspen import __version__
+from aspen.base.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram, render_page
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageError
-from aspen.http.admin.health import add_metrics
+from aspen.http.metrics import add_metrics
 from aspen.http.permissions import may_know
 from aspen.http.server.listeners import HttpServer
 from aspen.http.server.routing import Caller
@@ -28,10 +29,9 @@ from aspen.node.problems import NodeProblems
 from aspen.operations.admin import METRICS_HISTORY
 from aspen.raft.core.progress import Progress, ReplicationState
 from aspen.raft.core.rawnode import RawNode, Role
-from aspen.raft.node.cluster import Consensus
+from aspen.raft.shell.consensus import Consensus
 from aspen.state.store.environment import STATE_TABLES
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
-from aspen.telemetry.metrics import MetricsPage, counter, counters, gauge, gauges, histogram, render_page
 
 _META_PAGES: Final = 2  # LMDB reserves the first two pages of the file.
 

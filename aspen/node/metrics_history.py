@@ -13,7 +13,7 @@ import lmdb
 import msgspec
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import StorageError
 from aspen.http.server.routing import Call
 

@@ -13,17 +13,17 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.base.dial_outcomes import Outcome
+from aspen.base.limits import NET_MEMBER_TIMEOUT_MS, NET_TCP_BIND_RETRY_MS
+from aspen.base.telemetry.metrics import counters, gauge, gauges
 from aspen.identity import EndpointId, format_address
-from aspen.limits import NET_MEMBER_TIMEOUT_MS, NET_TCP_BIND_RETRY_MS
-from aspen.net.address_book import Failure
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_RAFT
-from aspen.net.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.node.base import NodeBase, Part
 from aspen.node.peering import PROTOCOL_VERSION, Peering
+from aspen.peers.address_book import Failure
+from aspen.peers.channel import Service
+from aspen.peers.endpoint import ALPN_RAFT
+from aspen.peers.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.raft.core.messages import Message, MessageType
-from aspen.raft.node.transport import RaftTransport
-from aspen.telemetry.metrics import counters, gauge, gauges
+from aspen.raft.shell.transport import RaftTransport
 
 log = structlog.get_logger("aspen.node")
 

@@ -16,14 +16,16 @@ from structlog.contextvars import bind_contextvars, bound_contextvars
 
 from aspen.base.home_loop import HomeLoop, runs_in_home_loop
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
+from aspen.base.telemetry.embedded_log import divert_log
+from aspen.cluster.deterministic import DeterministicCluster
 from aspen.cluster.early_start import EarlyStart
+from aspen.cluster.routes import CheckReport
 from aspen.config import ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
+from aspen.config.log_secrets import register_configured_secrets
 from aspen.config.security import apply_security_defaults
 from aspen.config.sources import with_secret_files
-from aspen.deterministic import DeterministicCluster
 from aspen.errors import ControlPlaneError, StorageFull
-from aspen.http.admin.cluster import CheckReport
 from aspen.identity import Address, ClusterSecret, Identity
 from aspen.node.acme import Acme
 from aspen.node.aliases import NodeAliases
@@ -65,8 +67,6 @@ from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
 from aspen.raft.core.admission import InitialMember
-from aspen.telemetry.embedded_log import divert_log
-from aspen.telemetry.logs import register_configured_secrets
 
 log = structlog.get_logger("aspen.node")
 

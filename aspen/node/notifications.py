@@ -1,4 +1,4 @@
-"""Sends the cluster's problems to the destinations of notifications (see `aspen.notifications`).
+"""Sends the cluster's problems to the destinations of notifications (see `aspen.cluster.notifications`).
 
 The leader reports everything but an *outage*, which is the lack of a leader or a quorum. Members can't agree
 on anything during an outage, so each one reports it, and its end, by itself.
@@ -14,21 +14,21 @@ from typing import Final
 import lmdb
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.currency import Currency
+from aspen.cluster.health import codes
+from aspen.cluster.health.report import Observation
 from aspen.cluster.level import member_process
+from aspen.cluster.notifications.announcer import Announcer, LeaderAnnouncer
+from aspen.cluster.notifications.destinations import PREFIX, Destinations
+from aspen.cluster.notifications.routes import NotificationRoutes
+from aspen.cluster.notifications.sender import is_installed
 from aspen.errors import ProposalError, StorageError
 from aspen.http.server.listeners import HttpServer
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.node.base import NodeBase, Part
-from aspen.notifications.announcer import Announcer, LeaderAnnouncer
-from aspen.notifications.destinations import PREFIX, Destinations
-from aspen.notifications.routes import NotificationRoutes
-from aspen.notifications.sender import is_installed
 from aspen.operations.problems import ClusterProblem, ProblemList
-from aspen.problems import codes
-from aspen.problems.report import Observation
+from aspen.state.key_encryption import KeyEncryptor
 
 log = structlog.get_logger("aspen.notifications")
 

@@ -17,14 +17,14 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import read_bounded, replace_file
 from aspen.config import format_address, is_address
 from aspen.errors import ControlPlaneError
 from aspen.identity import Address
-from aspen.net.local_addresses import has_default_route, is_local_address
 from aspen.node.base import NodeBase
 from aspen.node.peer_addresses import published_addresses
+from aspen.peers.local_addresses import has_default_route, is_local_address
 
 log = structlog.get_logger("aspen.node")
 

@@ -12,14 +12,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.config import ClusterBootstrapConfig, is_address
-from aspen.discovery.core.join import SignedTicket, parse_ticket
 from aspen.errors import TicketError
 from aspen.identity import Address
-from aspen.net.local_addresses import has_only_ipv6, is_local_address, reachable_addresses, usable_addresses
-from aspen.net.udp import host_and_port, look_up
+from aspen.peers.discovery.core.join import SignedTicket, parse_ticket
+from aspen.peers.local_addresses import has_only_ipv6, is_local_address, reachable_addresses, usable_addresses
+from aspen.transport.quic.udp import host_and_port, look_up
 
 
 def offered_addresses(config: ClusterBootstrapConfig, bound: Address) -> tuple[Address, ...]:

@@ -11,19 +11,19 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import start_task
 from aspen.config import ClusterBootstrapConfig, RelayMode
 from aspen.config.values import ManualPeer
-from aspen.discovery.core.join import Ticket
 from aspen.errors import BindError
 from aspen.identity import Address, ClusterSecrets, Identity, format_address
-from aspen.nat_relay.client import RelayPool
-from aspen.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
-from aspen.net.address_book import AddressBook, Failure
-from aspen.net.endpoint import Endpoint
-from aspen.net.local_addresses import usable_addresses
 from aspen.node.peer_addresses import listen_host, offered_addresses
+from aspen.peers.address_book import AddressBook, Failure
+from aspen.peers.discovery.core.join import Ticket
+from aspen.peers.endpoint import Endpoint
+from aspen.peers.local_addresses import usable_addresses
+from aspen.peers.nat_relay.client import RelayPool
+from aspen.peers.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
 
 PROTOCOL_VERSION: Final = 1
 """The version of the node-to-node protocol. Nodes with different versions reject each other."""

@@ -14,20 +14,24 @@ from functools import partial
 import structlog
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import Rate
 from aspen.base.tasks import start_task
+from aspen.base.telemetry.metrics import counter, counters, gauge, histograms
 from aspen.base.z32 import decode_key
 from aspen.cluster.config_changes import close_publishing
 from aspen.cluster.duties import LeaderTask, PacketExpiry
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.publishers import Refusals
+from aspen.cluster.health.report import Observation
 from aspen.config import ClusterBootstrapConfig, format_address
-from aspen.discovery.sources import create_dht_client, open_pkarr_targets, uses_dht
 from aspen.errors import AspenError
-from aspen.http.admin.health import Check, HealthState
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Address
 from aspen.node.base import NodeBase, Part
 from aspen.node.peer_addresses import published_addresses
+from aspen.peers.discovery.sources import create_dht_client, open_pkarr_targets, uses_dht
 from aspen.pkarr.client import Publisher
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import EndpointInfo, parse_address
@@ -42,15 +46,11 @@ from aspen.pkarr.relay.admin import add_packet_admin
 from aspen.pkarr.relay.capacity import Capacity, KeyAdmission
 from aspen.pkarr.relay.intake import Intake
 from aspen.pkarr.relay.publish_policy import LIMITS, PublishPolicy, PublishRules
-from aspen.pkarr.relay.refusals import Refusals
 from aspen.pkarr.relay.routes import Relay
 from aspen.pkarr.relay.watch import PacketWatch
-from aspen.problems import codes
-from aspen.problems.report import Observation
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.events import LmdbPacketEvents
 from aspen.state.packets.table import PacketRetention
-from aspen.telemetry.metrics import counter, counters, gauge, histograms
 
 log = structlog.get_logger("aspen.node.pkarr")
 
@@ -106,7 +106,7 @@ class Pkarr(Part):
     def routes(self, http: HttpServer) -> None:
         node = self.node
         access = RelayAccess(http, self._policy)
-        Relay(node.proposer, node.packets, self.intake, access, self._refusals).add_routes(http.router)
+        Relay(node.proposer, node.packets, self.intake, access, self._refusals.note).add_routes(http.router)
         self._watch.add_routes(http.router, access)
         close = partial(close_publishing, node.proposer, node.settings)
         add_packet_admin(

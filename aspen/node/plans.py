@@ -10,11 +10,8 @@ from weakref import WeakValueDictionary
 import msgspec
 from aiohttp import web
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import DECODE_ERRORS
-from aspen.checks.admin import CheckAdmin
-from aspen.checks.routes import CheckRoutes
-from aspen.checks.store import CheckStore
 from aspen.errors import HttpError
 from aspen.http.grants import Grants
 from aspen.http.permissions import ALL_ZONES, granted_zones
@@ -22,11 +19,14 @@ from aspen.http.server.listeners import HttpServer
 from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Caller
 from aspen.http.tokens import Tokens
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.forward_rules import ForwardRules
 from aspen.operations.source import JSON_LINES, PLAN
+from aspen.services.checks.admin import CheckAdmin
+from aspen.services.checks.routes import CheckRoutes
+from aspen.services.checks.store import CheckStore
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Consistency
 from aspen.zones.plans.overlay import NodeFacts, PlanOverlay

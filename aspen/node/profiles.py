@@ -19,23 +19,23 @@ from msgspec import msgpack
 from msgspec.structs import astuple
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.errors import ControlPlaneError, HttpError
-from aspen.http.admin.cluster import add_profile
-from aspen.http.server.listeners import HttpServer
-from aspen.limits import (
+from aspen.base.limits import (
     NET_DIAL_MS,
     PROFILE_BYTES,
     PROFILE_FETCH_TIMEOUT_MS,
     PROFILE_MAX_MS,
     SNAPSHOT_CHUNK_BYTES,
 )
-from aspen.net.channel import Service
-from aspen.net.endpoint import ALPN_PROFILE
-from aspen.net.handshake import AuthenticatedPeer
-from aspen.net.streams import FrameStream
+from aspen.base.telemetry.profiler import Profile, profile
+from aspen.cluster.routes import add_profile
+from aspen.errors import ControlPlaneError, HttpError
+from aspen.http.server.listeners import HttpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.network import Network
-from aspen.telemetry.profiler import Profile, profile
+from aspen.peers.channel import Service
+from aspen.peers.endpoint import ALPN_PROFILE
+from aspen.peers.handshake import AuthenticatedPeer
+from aspen.peers.streams import FrameStream
 
 
 class _Request(msgspec.Struct, frozen=True, array_like=True):

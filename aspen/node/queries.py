@@ -1,16 +1,16 @@
-"""Serves the queries of the whole cluster, and reports this node's to the others (see `aspen.queries`)."""
+"""Serves the queries of the whole cluster, and reports this node's to the others (`nameserver.queries`)."""
 
 from __future__ import annotations
 
 from aspen.cluster.level import member_process
 from aspen.http.server.listeners import HttpServer
+from aspen.nameserver.queries.cluster import Members
+from aspen.nameserver.queries.exchange import Exchange, Responder
+from aspen.nameserver.queries.routes import QueryRoutes
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.member_frames import MemberFrames
 from aspen.node.network import QUERIES_FRAME, Network
-from aspen.queries.cluster import Members
-from aspen.queries.exchange import Exchange, Responder
-from aspen.queries.routes import QueryRoutes
 
 
 class NodeQueries(Part):

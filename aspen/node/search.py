@@ -19,7 +19,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.base.z32 import decode_key, encode_key
 from aspen.dns.text.lenient import ascii_name

@@ -10,16 +10,20 @@ import msgspec
 from prometheus_client.metrics_core import Metric
 
 from aspen import __version__
+from aspen.base.telemetry.metrics import counter, gauge, gauges
 from aspen.base.z32 import encode_key
 from aspen.cluster.backup import Backups
 from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.duties import LeaderTask
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.merge import member_labels
+from aspen.cluster.health.report import Observation
 from aspen.cluster.level import Process, member_process
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import VoterReplacement, pending_replacement
-from aspen.config import format_address, is_loopback, parse_address
-from aspen.http.admin.cluster import (
+from aspen.cluster.routes import (
     ClusterStatus,
     DnsStatus,
     LocalNode,
@@ -28,7 +32,7 @@ from aspen.http.admin.cluster import (
     add_control,
     add_status,
 )
-from aspen.http.admin.health import Check, HealthState
+from aspen.config import format_address, is_loopback, parse_address
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
 from aspen.node.base import NodeBase, Part
@@ -38,13 +42,9 @@ from aspen.node.dns import NodeDns
 from aspen.node.member_references import MemberReferences
 from aspen.node.network import Network
 from aspen.operations.member_names import add_member_names
-from aspen.problems import codes
-from aspen.problems.merge import member_labels
-from aspen.problems.report import Observation
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
-from aspen.raft.node.disk_faults import DiskFault
+from aspen.raft.shell.disk_faults import DiskFault
 from aspen.state.level import DASHBOARDS, cluster_level
-from aspen.telemetry.metrics import counter, gauge, gauges
 
 _FRAGILE_VOTERS: Final = 2
 

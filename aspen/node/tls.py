@@ -9,30 +9,30 @@ from typing import Final
 
 import blake3
 
+from aspen.cluster.certificate_routes import MemberCertificate, add_certificates
 from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
 from aspen.errors import BindError
-from aspen.http.admin.certificates import MemberCertificate, add_certificates
 from aspen.http.server.listeners import HTTP_ALPN, Https, HttpServer
 from aspen.identity import Identity
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
-from aspen.nameserver.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
+from aspen.nameserver.doq import DoqServer
 from aspen.nameserver.stream import TcpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
-from aspen.tcp.clients import Clients
-from aspen.tls.acme import AlpnResponder
-from aspen.tls.certificates import (
+from aspen.state.key_encryption import KeyEncryptor
+from aspen.transport.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
+from aspen.transport.tcp.clients import Clients
+from aspen.transport.tls.acme import AlpnResponder
+from aspen.transport.tls.certificates import (
     Certificates,
     CertificateSource,
     ClusterSource,
     FileSource,
     SelfSigned,
 )
-from aspen.tls.contexts import ClusterContexts, load_library
-from aspen.tls.doq import DoqServer
-from aspen.tls.listener import TlsListener
+from aspen.transport.tls.contexts import ClusterContexts, load_library
+from aspen.transport.tls.listener import TlsListener
 
 _RESET_CONTEXT: Final = "aspen 2026 doq reset identity v1"
 DOT_ALPN: Final = "dot"  # RFC 7858's registered ALPN

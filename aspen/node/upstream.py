@@ -11,7 +11,12 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily
 from prometheus_client.metrics_core import Metric
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.telemetry.descriptors import file_limit
+from aspen.base.telemetry.metrics import counter, counters, gauge, gauges, histogram
+from aspen.cluster.health import codes
+from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.report import Code, Observation
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import forwarding_errors, parse_resolver
 from aspen.dns.answer.forward_rules import Rule
@@ -21,17 +26,12 @@ from aspen.dns.resolver_query import Outcome, Resolver
 from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
-from aspen.http.admin.health import Check, HealthState
 from aspen.http.permissions import ALL_ZONES
 from aspen.identity import Address
 from aspen.nameserver.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
 from aspen.nameserver.upstream_routes import UpstreamRoutes
-from aspen.problems import codes
-from aspen.problems.report import Code, Observation
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
-from aspen.telemetry.descriptors import file_limit
-from aspen.telemetry.metrics import counter, counters, gauge, gauges, histogram
 from aspen.zones.primary.handler import PrimaryHandler
 
 _FAULTS: Final = {

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.limits import HTTP_BODY_BYTES
+from aspen.base.limits import HTTP_BODY_BYTES
 
 JSON: Final = "application/json"
 OCTETS: Final = "application/octet-stream"

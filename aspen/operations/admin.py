@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     BINARY,
     OCTETS,
@@ -20,7 +20,7 @@ from aspen.operations import (
 )
 from aspen.operations.conditions import IF_UNCHANGED
 
-_TYPES: Final = "aspen.http.admin.cluster:"  # The prefix of `module:name` references to server-side types.
+_TYPES: Final = "aspen.cluster.routes:"  # The prefix of `module:name` references to server-side types.
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
 _NO_MEMBER: Final = {404: "A node named in the request is not a member."}
 _NO_CLUSTER: Final = {409: "This node is not yet a member of a cluster."}
@@ -33,7 +33,7 @@ def _action(
 ) -> Operation:
     """Declare `POST /v1/cluster/<name>`.
 
-    `body` and `response` are the names of types in `aspen.http.admin.cluster`. Set `has_node_ids` if the
+    `body` and `response` are the names of types in `aspen.cluster.routes`. Set `has_node_ids` if the
     request refers to existing members, and can therefore fail with 404.
     """
     errors = (_REJECTED | _NO_MEMBER) if has_node_ids else _REJECTED
@@ -92,7 +92,7 @@ CERTIFICATES: Final = _cluster(
     "GET /v1/cluster/certificates",
     "List the members' TLS certificates",
     "The certificates, including those of members that are down.",
-    answer="aspen.http.admin.certificates:MemberCertificates",
+    answer="aspen.cluster.certificate_routes:MemberCertificates",
     right=Permission.CLUSTER,
 )
 TARGETS: Final = _cluster(
@@ -168,7 +168,7 @@ BACKUP: Final = _cluster(
 
 JOINING_CHECK: Final = "joining"
 """The only health check of a new node that is still waiting for its peers."""
-_HEALTH_TYPES: Final = "aspen.http.admin.health:"
+_HEALTH_TYPES: Final = "aspen.cluster.health.checks:"
 _health: Final = partial(Operation, tag="health", right=Permission.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(
     "GET /healthz",

@@ -1,4 +1,4 @@
-"""Declares the operation that reads the audit log, and its response. `audit/reader.py` serves it."""
+"""Declares the operation that reads the audit log, and its response. `cluster/audit/reader.py` serves it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final, Literal, get_args
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import CONSISTENCY, FRESHNESS, Operation, Parameter, Permission
 
 AuditKind = Literal["records", "zone", "settings", "dnssec", "access", "member"]

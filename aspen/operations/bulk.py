@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import TEXT, Body, Idempotency, Operation, Parameter, Permission, zones
 from aspen.operations.conditions import IF_UNCHANGED
 

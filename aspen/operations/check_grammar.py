@@ -8,7 +8,7 @@
 | `http://…`, `https://…` | The response has a 2xx status. |
 | Anything else | It is a shell command that exits with 0. |
 
-The voters accept only a part of it (see `checks/core/config.py`).
+The voters accept only a part of it (see `services/checks/core/config.py`).
 """
 
 from __future__ import annotations

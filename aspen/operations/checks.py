@@ -1,4 +1,4 @@
-"""Declares the operations and JSON types of health-checked addresses. `checks/routes.py` serves them."""
+"""Declares the operations and JSON types of health-checked addresses. `services/checks` serves them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     CONSISTENCY,
     END_IF_STALLED,

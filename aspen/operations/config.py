@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import Body, Idempotency, Operation, Parameter
 from aspen.operations.conditions import IF_UNCHANGED
 from aspen.operations.zones import PUBLISH

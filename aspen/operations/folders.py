@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.text import bytes_to_json
 from aspen.operations import CONSISTENCY, TEXT, Body, Idempotency, Operation, Parameter, Permission
 from aspen.operations.kv_types import KvEntry

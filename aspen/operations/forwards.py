@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import CONSISTENCY, Body, Idempotency, Operation, Parameter, Permission
 from aspen.operations.conditions import IF_UNCHANGED
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import Body, Idempotency, Operation, PathParameter
 from aspen.operations.conditions import IF_UNCHANGED
 

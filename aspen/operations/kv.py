@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     BINARY,
     CONSISTENCY,

@@ -1,4 +1,4 @@
-"""Declares the operations on the destinations of notifications. `notifications/routes.py` serves them."""
+"""Declares the operations on the destinations of notifications. `cluster/notifications` serves them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import InputError
 from aspen.operations import CONSISTENCY, Body, Exempt, Idempotency, Operation, PathParameter
 

@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     BINARY,
     CONSISTENCY,

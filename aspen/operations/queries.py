@@ -1,4 +1,4 @@
-"""Declares the operations that show DNS queries, and their responses. `queries/routes.py` serves them."""
+"""Declares the operations that show DNS queries, and their responses. `nameserver/queries` serves them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import EVENT_STREAM, Operation, Parameter, Permission
 
 

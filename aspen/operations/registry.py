@@ -27,8 +27,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.errors import InputError
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_LABEL_BYTES,
     SERVICE_ADDRESSES,
     SERVICE_ID_CHARS,
@@ -36,6 +35,7 @@ from aspen.limits import (
     SERVICE_TAG_BYTES,
     SERVICE_TAGS,
 )
+from aspen.errors import InputError
 from aspen.operations.checks import CHECK_OWNER, STATE_BY_OUTPUT, AddressState
 from aspen.operations.kv_types import KvEntry
 

@@ -1,11 +1,11 @@
-"""Declares the operations of the service registry. `kv/services.py` serves them."""
+"""Declares the operations of the service registry. `services/routes.py` serves them."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     CONSISTENCY,
     END_IF_STALLED,
@@ -39,7 +39,7 @@ _SERVICE: Final = PathParameter(
 _INSTANCE: Final = PathParameter(
     "instance",
     "`<service>/<id>`, in any case.",
-    reader="aspen.kv.services:parse_instance_path",
+    reader="aspen.services.routes:parse_instance_path",
 )
 _service: Final = partial(Operation, tag="services", right=Permission.SERVICE)
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.operations import (
     CONSISTENCY,
     TEXT,

@@ -17,7 +17,7 @@ import aiohttp
 import structlog
 from yarl import URL
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.bodies import read_body
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks

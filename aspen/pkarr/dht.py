@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.addresses import split_peer_address
 from aspen.base.tasks import wait_at_most
 from aspen.errors import ConfigError, NetworkError, PacketError

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from aspen import limits
+from aspen.base import limits
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import order
 from aspen.pkarr.dht_network import DhtItem, DhtNetwork

@@ -19,7 +19,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.identity import Address

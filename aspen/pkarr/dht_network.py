@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.base.tasks import Tasks
 from aspen.dns.answer.packet_zone import build_answer_block

@@ -34,7 +34,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.base.tasks import Tasks

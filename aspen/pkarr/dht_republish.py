@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.errors import PacketError
 from aspen.pkarr.core.packet import SignedPacket

@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import BindError, InputError
 from aspen.identity import Address
 from aspen.pkarr.core import krpc

@@ -40,10 +40,10 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.limits import PKARR_SOURCE_BYTES
 from aspen.base.tasks import Pace
 from aspen.errors import InvariantViolation
-from aspen.limits import PKARR_SOURCE_BYTES
 from aspen.pkarr.relay.capacity import TAG_BYTES, Capacity
 from aspen.state.packets.admissions import LmdbAdmissions
 from aspen.state.packets.commands import EvictResult, PacketsEvict

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.limits.format import ZONE_CHANGES
+from aspen.base.limits.format import ZONE_CHANGES
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 
 ALIAS_PREFIX: Final = b"alias/"

@@ -27,8 +27,8 @@ from typing import Any, Final, get_args
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits.format import KV_REQUEST_RESULT_BYTES, REQUEST_CONTINUATION_BYTES
 from aspen.errors import CommandError, StorageError
-from aspen.limits.format import KV_REQUEST_RESULT_BYTES, REQUEST_CONTINUATION_BYTES
 from aspen.state.audit.commands import AuditCommand, AuditResult, validate_audit_command
 from aspen.state.idempotency.commands import Idempotent, RequestResult, StoredResponse, continuations_size
 from aspen.state.idempotency.conditions import Conditional, ConditionalResult, validate_subject

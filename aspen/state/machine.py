@@ -16,10 +16,9 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
+from aspen.base.limits import DNS_CHANGE_RING_SIZE, PROPOSAL_REASON_CHARS
 from aspen.errors import CommandError, KeyValueStoreError, StorageError
-from aspen.limits import DNS_CHANGE_RING_SIZE, PROPOSAL_REASON_CHARS
 from aspen.state import settings
-from aspen.state.apply import ApplyContext
 from aspen.state.audit.apply import audit_handlers
 from aspen.state.commands import (
     Checkpoint,
@@ -32,6 +31,7 @@ from aspen.state.commands import (
     encode_command,
     validate_command,
 )
+from aspen.state.context import ApplyContext
 from aspen.state.idempotency.apply import apply_idempotent
 from aspen.state.idempotency.commands import Idempotent
 from aspen.state.idempotency.conditions import Conditional, apply_conditional

@@ -17,9 +17,9 @@ from typing import Final
 
 import msgspec
 
-from aspen.limits.format import CLOCK_REWIND_BATCH
-from aspen.state.apply import ApplyContext
+from aspen.base.limits.format import CLOCK_REWIND_BATCH
 from aspen.state.commands import ClockRewindResult
+from aspen.state.context import ApplyContext
 from aspen.state.kv.requests import RequestTable
 from aspen.state.packets.table import clamp_packet_times
 from aspen.state.store.environment import TableStore

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.errors import CommandError
-from aspen.limits.format import SETTING_NAME_BYTES, SETTING_VALUE_BYTES
 from aspen.state.alias_index import ALIAS_PREFIX, AliasIndex
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.store.environment import StoreReader, TableStore, Txn, pairs_under
 
 

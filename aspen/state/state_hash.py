@@ -23,8 +23,7 @@ import blake3
 import lmdb
 import structlog
 
-from aspen.errors import StorageError, StoreDamaged
-from aspen.limits import (
+from aspen.base.limits import (
     HASH_BATCH_BYTES,
     HASH_BATCH_PAIRS,
     HASH_BATCH_SLEEP_MS,
@@ -32,6 +31,7 @@ from aspen.limits import (
     RAFT_MEMBERS,
     STORE_SCAN_SLEEP_MS,
 )
+from aspen.errors import StorageError, StoreDamaged
 from aspen.state.commands import CheckpointReport
 from aspen.state.store.environment import STATE_TABLES, Store, Txn
 from aspen.state.store.integrity import Version

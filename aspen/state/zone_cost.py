@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from itertools import accumulate
 
+from aspen.base.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES
 from aspen.errors import CommandTooLarge
-from aspen.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
 from aspen.state.zones import commands as zones

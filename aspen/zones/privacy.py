@@ -21,7 +21,7 @@ from functools import cached_property, reduce
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import (
     EVERY_ADDRESS,
     NEGATION,

@@ -3,7 +3,7 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-const DASHBOARD = "aspen/ui/**";
+const DASHBOARD = "aspen/dashboard/**";
 
 export default [
   js.configs.recommended,

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.cluster.duties import LeaderTaskRunner
 from aspen.errors import LevelTooLow, Overloaded

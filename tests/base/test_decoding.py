@@ -10,10 +10,10 @@ import pytest
 from aspen.base.decoding import NotText, TextDecoder, decode_text
 from aspen.cli.node.installed import _environment
 from aspen.identity import Identity
-from aspen.migrate.bind_staging import staging
-from aspen.migrate.key_files import read_key_text, read_tsig_key
-from aspen.migrate.root import OUR_ROOT
-from aspen.tls.certificates import _read_bounded
+from aspen.tools.migrate.bind_staging import staging
+from aspen.tools.migrate.key_files import read_key_text, read_tsig_key
+from aspen.tools.migrate.root import OUR_ROOT
+from aspen.transport.tls.certificates import _read_bounded
 from tests.support.cli.runner import aspen
 
 TEXT = "Büro\n\u010a🌲\n"

@@ -17,7 +17,7 @@ from dns.rcode import NOERROR, NOTAUTH, SERVFAIL
 from dns.rdatatype import TXT
 from structlog.testing import capture_logs
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.progress_deadline import ProgressDeadline
 from aspen.client import Client, NodeClient
 from aspen.client.plain import BlockingClusterClient, BlockingNodeClient, finish

@@ -14,7 +14,7 @@ MESSAGES = [bytes([number]) * 100 for number in range(10)]
 @pytest.fixture(params=[False, True], ids=["on the loop", "in a thread"])
 async def open_spool(request, tmp_path, monkeypatch):
     for name, value in {"DELAY_MS": 1, "FILE_BYTES": 200, "BYTES": 1_400, "RESERVE_BYTES": 0}.items():
-        monkeypatch.setattr(f"aspen.limits.SPOOL_{name}", value)
+        monkeypatch.setattr(f"aspen.base.limits.SPOOL_{name}", value)
 
     def open_spool(messages):
         source = Mock()

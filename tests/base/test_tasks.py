@@ -7,8 +7,8 @@ import time
 
 import pytest
 
+from aspen.base.limits import PACE_SAVED_MS
 from aspen.base.tasks import OtherWork, SleepWhileBusy
-from aspen.limits import PACE_SAVED_MS
 
 pytestmark = pytest.mark.both_loops
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.api.zones import ZoneClient
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_to_text
+from aspen.node.api.zones import ZoneClient
 from tests.support.cli.documented import ROOT, blocks, blocks_for
 from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from aspen.base.limits import CONTROL_MS, CONTROL_PROGRESS_MS
 from aspen.cli.root import app
 from aspen.errors import JoinError
 from aspen.identity import Identity
-from aspen.limits import CONTROL_MS, CONTROL_PROGRESS_MS
 from tests.support.cli.runner import aspen
 from tests.support.waiting import OUTLASTS_STALL_MS
 
@@ -169,8 +169,8 @@ def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, fake_
     [(["in_sync", "in_sync"], 0), (["in_sync", "differs", "down"], 1), (["in_sync", "down"], 4)],
 )
 def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.HASH_CHECK_PROGRESS_MS", 50)
-    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", OUTLASTS_STALL_MS)
+    monkeypatch.setattr("aspen.base.limits.HASH_CHECK_PROGRESS_MS", 50)
+    monkeypatch.setattr("aspen.base.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", OUTLASTS_STALL_MS)
     members = [{"node_id": n, "state": each, "reached": each != "down"} for n, each in enumerate(states, 1)]
     for member in members:
         member["hash"] = f"{member['node_id']:064x}" if member["reached"] else None
@@ -179,7 +179,7 @@ def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatc
     assert "index 77" in result.stderr
     for state in states:
         assert state.replace("_", " ") in result.stdout
-    monkeypatch.setattr("aspen.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
+    monkeypatch.setattr("aspen.base.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", 90)
     as_json = aspen("cluster", "check", "--timeout", "2", "--json", "--addr", fake_node.url, code=exit_code)
     assert json.loads(as_json.stdout) == fake_node.check
     bodies = [body for _, body in fake_node.changes]

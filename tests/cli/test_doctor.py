@@ -13,8 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from aspen.base.limits import GOSSIP_MAX_SKEW_MS
 from aspen.identity import Identity
-from aspen.limits import GOSSIP_MAX_SKEW_MS
 from tests.support.cli.runner import aspen, on_terminal, running_relay
 from tests.support.e2e.ports import free_port
 
@@ -179,7 +179,7 @@ def test_reachable_services(outside, fake_node, host_name):
 
 
 def test_unreachable_services(outside, closed, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_QUERY_TIMEOUT_MS", 200)
+    monkeypatch.setattr("aspen.base.limits.DNS_QUERY_TIMEOUT_MS", 200)
     assert_only(outside(enable_pkarr=True, pkarr_relay_url=f"http://{closed}"), "problem pkarr relay:")
     assert_only(outside(relay_url=f"http://{closed}"), "problem relay:")
     for url in (f"dns://127.0.0.1:{free_port()}", f"https://{closed}"):

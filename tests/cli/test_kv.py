@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
+from aspen.base.limits import KV_BATCH_KEYS
 from aspen.client import SyncClient
 from aspen.client.sync import Lock, Session
 from aspen.errors import ClientNotFound
-from aspen.limits import KV_BATCH_KEYS
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.cluster import running
 
@@ -111,7 +111,7 @@ def test_scan_options(kv, monkeypatch):
     assert [entry["key"] for entry in every["entries"]] == ["d", "c", "b", "a"]
     kv("delete", "a")
     assert kv("get", "a", "--revision", str(every["revision"])).stdout == "A\n"
-    monkeypatch.setattr("aspen.limits.TABLE_BATCH_ROWS", 2)  # long tables are printed in slices
+    monkeypatch.setattr("aspen.base.limits.TABLE_BATCH_ROWS", 2)  # long tables are printed in slices
     rows = [line.split() for line in kv("scan", "--all", "--limit", "1").stdout.splitlines()]
     assert [row[0] for row in rows if len(row) == 3] == ["key", "b", "c", "d"]
     assert "deleted 3 keys" in kv("delete", "--prefix", "--all", "").stdout

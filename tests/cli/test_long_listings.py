@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from aspen.base.limits import KV_JSON_BYTES, TICKET_CHARS
 from aspen.client import NodeClient
 from aspen.client.plain import BlockingNodeClient
-from aspen.limits import KV_JSON_BYTES, TICKET_CHARS
 from tests.support.cli.runner import Exit, aspen
 
 NO_LEADER = (503, {"error": "no_leader", "reason": "no leader is known"})

@@ -8,7 +8,7 @@ import pytest
 import requests
 from structlog.testing import capture_logs
 
-from aspen.api.zones import RecordChange, ZoneClient
+from aspen.node.api.zones import RecordChange, ZoneClient
 from tests.support.cli.runner import aspen
 from tests.support.real_node import node_in_thread, set_limit, url_of
 

@@ -1,4 +1,4 @@
-"""What `aspen queries` prints for given responses. `tests/queries` runs it against real nodes."""
+"""What `aspen queries` prints for given responses. `tests/nameserver/queries` runs it against real nodes."""
 
 import json
 import os

@@ -5,7 +5,7 @@ import shlex
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.limits import SEARCH_HITS
+from aspen.base.limits import SEARCH_HITS
 from tests.support.cli.runner import Exit, aspen
 from tests.support.real_node import node_in_thread, url_of
 

@@ -10,20 +10,20 @@ from aspen.cli.setup.files import Addresses, render_config, with_variables
 from aspen.cli.setup.machine import Machine
 from aspen.cli.setup.plan import make_plan, parse_setup_ticket
 from aspen.cli.setup.questions import ClusterChoices, Questions
+from aspen.cluster.notifications.destinations import DESTINATIONS, StoredDestination
 from aspen.config.joined import Joined, write_joined
 from aspen.config.shared import shareable_settings
 from aspen.config.sources import load_config
-from aspen.discovery.core.gossip import TOPIC_CONTEXT, Peer
-from aspen.discovery.core.join import Ticket
 from aspen.errors import AspenError
 from aspen.identity import ClusterSecret, ClusterSecrets, Identity
-from aspen.identity.key_encryption import KeyEncryptor
-from aspen.notifications.destinations import DESTINATIONS, StoredDestination
+from aspen.peers.discovery.core.gossip import TOPIC_CONTEXT, Peer
+from aspen.peers.discovery.core.join import Ticket
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.store.backup_format import Encoder, Header
 from aspen.state.store.chunks import Chunk
 from aspen.state.store.environment import STATE_SCHEMA, STATE_TABLES
 from aspen.state.zones.apply import SEALED_RINGS
-from aspen.tls.certificates import CERTIFICATE
+from aspen.transport.tls.certificates import CERTIFICATE
 
 SUPPLIED = Path(__file__).parents[2] / "deploy/systemd"
 SECRET = "the-secret-of-this-cluster"

@@ -79,7 +79,7 @@ def test_network_gets_a_forwarding_rule_for_each_reverse_zone(empty_node, monkey
     for _ in range(2):
         assert len(sh("forward set 10.32.0.0/20 --to 127.0.0.10 --idempotency-key net").splitlines()) == 16
     assert "15.32.10.in-addr.arpa.\t" in sh("forward list")
-    monkeypatch.setattr("aspen.limits.FORWARD_RULE_COUNT", 17)
+    monkeypatch.setattr("aspen.base.limits.FORWARD_RULE_COUNT", 17)
     sh("forward set 10.33.0.0/23 --to 127.0.0.10", 2, "needs 2 more rules")
     assert "33.10.in-addr" not in sh("forward list")
 

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.client import Client, NodeClient, ServiceInstance, Services
 from aspen.errors import ClientOutcomeUnknown, ClientUnavailable

@@ -6,7 +6,7 @@ from contextlib import aclosing
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client import Client
 from aspen.errors import ClientError
 from tests.support.e2e.cluster import NodeProcess, wait_settled

@@ -96,7 +96,7 @@ def hung(monkeypatch):
     responds = resolve_name("aspen.cli.common:_responds")
 
     def with_less_patience_for_it(target):
-        with patch("aspen.limits.CLIENT_PROBE_MS", 50 if target.addr == node.url else 60_000):
+        with patch("aspen.base.limits.CLIENT_PROBE_MS", 50 if target.addr == node.url else 60_000):
             return responds(target)
 
     monkeypatch.setattr("aspen.cli.common._responds", with_less_patience_for_it)

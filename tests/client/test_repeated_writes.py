@@ -139,7 +139,7 @@ async def test_applied_write_succeeds_without_its_response(node):
 
 
 async def test_write_goes_ahead_without_its_key_and_is_not_repeated(node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 0)
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUESTS", 0)
     async with losing_responses(node.url) as dying, losing_responses(node.url) as spare:
         for line in (SET, "kv incr n"):
             await run(line, node)
@@ -150,7 +150,7 @@ async def test_write_goes_ahead_without_its_key_and_is_not_repeated(node, monkey
 
 @pytest.mark.parametrize("limit", ["format.KV_REQUESTS", "AUTOMATIC_IDEMPOTENCY_KEYS"])
 async def test_import_is_never_truncated_by_a_full_table(node, monkeypatch, limit):
-    monkeypatch.setattr(f"aspen.limits.{limit}", 0)
+    monkeypatch.setattr(f"aspen.base.limits.{limit}", 0)
     await node.send("PUT", "/v1/views/inside", {"networks": ["10.0.0.0/8"]})
     text = b"first 60 A 10.0.0.1\n" + (b";" * 200 + b"\n") * 2_000 + b"last 60 A 10.0.0.2\n"
     await run("zone import a.test..inside - --replace", node, stdin=text)

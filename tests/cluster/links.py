@@ -1,7 +1,7 @@
 """Cuts the Raft connection between nodes in this process."""
 
-from aspen.net.endpoint import ALPN_RAFT
 from aspen.node.network import Network
+from aspen.peers.endpoint import ALPN_RAFT
 from aspen.raft.core.messages import MessageType, decode_message
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cluster.clock import ClusterClock
 from aspen.raft.core.ports import Clock
 

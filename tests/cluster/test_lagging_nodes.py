@@ -30,7 +30,7 @@ async def members(nodes, monkeypatch):
     for node in nodes.started:
         await answers(node, OLD)
     # Don't shorten the poll interval: on a busy machine, faster polls saturate the nodes' shared event loop.
-    monkeypatch.setattr("aspen.limits.LAG_ALLOWED_MS", 500)
+    monkeypatch.setattr("aspen.base.limits.LAG_ALLOWED_MS", 500)
     await eventually(lambda: any(node.consensus.is_leader for node in nodes.started))
     return sorted(nodes.started, key=lambda node: not node.consensus.is_leader)
 

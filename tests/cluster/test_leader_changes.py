@@ -10,8 +10,8 @@ import dns.rcode
 import dns.update
 import pytest
 
+from aspen.base.limits import RAFT_PROPOSE_MS
 from aspen.client import Client
-from aspen.limits import RAFT_PROPOSE_MS
 from tests.support.e2e.clients import Published, sign
 from tests.support.e2e.cluster import Cluster, running
 from tests.support.e2e.kv_history import END, KvHistoryRecorder, check_kv_history, collect_changes

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.zones.tables import is_newer
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import running

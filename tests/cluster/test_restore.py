@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.level import LEVEL
 from aspen.state.store.backup_format import Encoder, Header
 from aspen.state.store.chunks import Chunk

@@ -11,10 +11,10 @@ from functools import partial
 
 import pytest
 
+from aspen.base.limits import RAFT_INFLIGHT_BYTES
 from aspen.identity import Identity
-from aspen.limits import RAFT_INFLIGHT_BYTES
-from aspen.raft.node import writer
-from aspen.raft.node.snapshots import SnapshotReceiver
+from aspen.raft.shell import writer
+from aspen.raft.shell.snapshots import SnapshotReceiver
 from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running, wait_settled
 from tests.support.e2e.forked import with_limits

@@ -5,10 +5,10 @@ import threading
 
 import pytest
 
+from aspen.base.limits import HASH_CHECK_UNREACHABLE_TIMEOUT_MS, HASH_CHECKS_KEPT, RAFT_MEMBERS
 from aspen.errors import CommandError, ControlPlaneError
-from aspen.limits import HASH_CHECK_UNREACHABLE_TIMEOUT_MS, HASH_CHECKS_KEPT, RAFT_MEMBERS
 from aspen.raft.core.ports import open_envelope
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.storage import RaftStorage
 from aspen.state import commands, state_hash
 from aspen.state.commands import Checkpoint, CheckpointReport
 from aspen.state.state_hash import StateHashChecks, hash_state

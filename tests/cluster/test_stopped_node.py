@@ -7,13 +7,13 @@ import sys
 import pytest
 from msgspec.structs import replace
 
+from aspen.base.limits import ROLLBACK_GAP
 from aspen.identity import Identity
-from aspen.limits import ROLLBACK_GAP
 from aspen.raft.core import messages
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind, HardState
 from aspen.raft.core.ports import MARKER, open_envelope, seal
 from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, encode_context
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.storage import RaftStorage
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import DataDirectoryLock
@@ -103,7 +103,7 @@ def test_compaction_drops_only_applied_log_entries(large):
 def test_interrupted_compaction_keeps_the_old_store(large, step):
     before = state(large)
     script = (
-        "import os, signal; from aspen.raft.node import storage; from aspen.state.store import environment\n"
+        "import os, signal; from aspen.raft.shell import storage; from aspen.state.store import environment\n"
         f"{step} = lambda *_: os.kill(os.getpid(), signal.SIGKILL)\n"
         "from aspen.cli.main import main; main()"
     )
@@ -115,7 +115,7 @@ def test_interrupted_compaction_keeps_the_old_store(large, step):
 
 def test_compaction_without_space_keeps_the_old_store(large, monkeypatch):
     before = state(large)
-    monkeypatch.setattr("aspen.limits.LMDB_MAP_BYTES", 1024**2)
+    monkeypatch.setattr("aspen.base.limits.LMDB_MAP_BYTES", 1024**2)
     report = compact(large)
     assert (report["error"], f"copy {large} to a disk with enough space" in report["reason"]) == (
         "StorageFull",

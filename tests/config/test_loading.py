@@ -18,7 +18,7 @@ from unittest.mock import Mock
 import pytest
 
 from aspen import config as settings
-from aspen import limits
+from aspen.base import limits
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig, parse_address, parse_peer
 from aspen.config.cluster import permission_fix_command
 from aspen.config.joined import JOINED_FILE, read_joined

@@ -10,7 +10,7 @@ import dns.rcode
 import pytest
 from structlog.testing import capture_logs
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client import NodeClient
 from aspen.config import HttpsConfig
 from aspen.errors import ClientError

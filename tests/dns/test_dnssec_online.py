@@ -13,11 +13,11 @@ import dns.rrset
 import msgspec
 import pytest
 
+from aspen.base.limits import DNSSEC_ONLINE_STEP_S
 from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text
-from aspen.limits import DNSSEC_ONLINE_STEP_S
 from tests.support.dns.answerer import TRANSPORTS, OriginAnswerer, query_of
 from tests.support.dns.packets import KEY
 from tests.support.dns.validators import delv, outline, resolved, strict_unbound, stub

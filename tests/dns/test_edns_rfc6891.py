@@ -12,9 +12,9 @@ from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, REFUSED
 from hypothesis import given
 from hypothesis import strategies as st
 
+from aspen.base.limits import DNS_QUERY_BYTES
 from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
 from aspen.dns.wire.padding import option_codes, padded
-from aspen.limits import DNS_QUERY_BYTES
 from tests.support.dns.dns_servers import (
     KEY_NAME,
     Served,

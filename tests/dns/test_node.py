@@ -14,9 +14,9 @@ import pytest
 from dns.rcode import NOERROR, NXDOMAIN
 
 from aspen.api import Consistency, KvClient, WriteCommand
+from aspen.base.limits import DNS_KV_TEXT_BYTES
 from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, NoLeader, StorageError
-from aspen.limits import DNS_KV_TEXT_BYTES
 from aspen.node import bootstrap_node
 from aspen.state.zones.commands import ZoneDelete, ZoneStatus
 from tests.support.dns.dns_nodes import start_early_dns

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.detection import recognize
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name

@@ -4,10 +4,10 @@ import dns.message
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aspen.base.limits import DNS_PRECOMPUTED_BYTES
 from aspen.dns.answer import packet_answers
 from aspen.dns.answer.packet_answers import NO_SUCH_NAME, Outcome, SplitRRset, find_answer, find_any
 from aspen.dns.answer.packet_zone import ZONE_BLOCK_VERSION, build_answer_block
-from aspen.limits import DNS_PRECOMPUTED_BYTES
 from tests.support.dns.packets import Z32, make_packet
 from tests.support.tiers import scaled
 

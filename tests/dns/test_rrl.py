@@ -9,9 +9,9 @@ from dns.edns import GenericOption
 from dns.flags import TC
 from dns.rcode import BADCOOKIE
 
+from aspen.base.limits import DNS_RRL_PREFIXES
 from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
 from aspen.errors import ConfigError
-from aspen.limits import DNS_RRL_PREFIXES
 from tests.support.dns.dns_servers import (
     IROH,
     IROH_AND_OTHERS,

@@ -10,7 +10,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_UDP_EDNS_BYTES,
     DNS_UDP_LARGE_BURST,
     DNS_UDP_LARGE_BYTES,

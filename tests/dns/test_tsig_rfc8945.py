@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from aspen.base.limits import TSIG_ALGORITHM_CHARS
 from aspen.dns.wire import tsig as ours
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.tsig import ALGORITHMS, AnswerVerifier, TsigError, TsigKey, TsigSigner, read_tsig
 from aspen.errors import DnsWireError
-from aspen.limits import TSIG_ALGORITHM_CHARS
 from tests.support.dns.scripted_primary import KEY
 
 NOW_S = 1_700_000_000

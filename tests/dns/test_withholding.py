@@ -67,7 +67,7 @@ ANSWERED = [
 @pytest.fixture(autouse=True)
 def without_detection(monkeypatch):
     """The tests decide when the node is behind."""
-    monkeypatch.setattr("aspen.limits.LAG_POLL_MS", 3_600_000)
+    monkeypatch.setattr("aspen.base.limits.LAG_POLL_MS", 3_600_000)
 
 
 async def populate(node) -> None:

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aspen.base.limits import ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.text.presentation import check_rdata, format_rdata, type_name
 from aspen.dns.text.tokens import parse_ttl
@@ -22,7 +23,6 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import record_text, write_zone_file
 from aspen.errors import DnsWireError, InputError, MasterFileError
-from aspen.limits import ZONE_FILE_ENTRY_BYTES
 from tests.support.dns.dns_zones import raising, read_master_file
 from tests.support.outside_files import outside_folder
 from tests.support.programs import found, needs

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from aspen.apply.directory import Directory
+from aspen.tools.apply.directory import Directory
 from tests.support.cli.documented import blocks_for
 from tests.support.real_node import node_in_thread, url_of
 

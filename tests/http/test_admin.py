@@ -8,9 +8,9 @@ from unittest.mock import ANY, AsyncMock
 
 import pytest
 
+from aspen.base.limits import CONTROL_MAX_MS, CONTROL_MS, HASH_CHECK_TIMEOUT_MS, HTTP_CONTROL_BYTES
 from aspen.base.z32 import encode_key
 from aspen.errors import ConfigError, ControlPlaneError
-from aspen.limits import CONTROL_MAX_MS, CONTROL_MS, HASH_CHECK_TIMEOUT_MS, HTTP_CONTROL_BYTES
 from tests.support.http.http_fakes import Client, get
 from tests.support.http.node_helpers import abort_reads, record_membership_changes, set_keys
 

@@ -8,7 +8,7 @@ import hpack
 import pytest
 from aiohttp import web
 
-from aspen import limits
+from aspen.base import limits
 from aspen.http.server.aiohttp_setup import ALREADY_SENT, create_protocol
 from aspen.http.server.heads import END_OF_HEAD, read_head
 from aspen.http.server.hpack_cache import HeaderDecoder

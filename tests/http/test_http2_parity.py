@@ -15,8 +15,7 @@ import dns.message
 import pytest
 from h2.errors import ErrorCodes
 
-from aspen.config.sections import PkarrConfig
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_TCP_MESSAGE_BYTES,
     HTTP_HEAD_BYTES,
     HTTP_HEADER_BYTES,
@@ -24,6 +23,7 @@ from aspen.limits import (
     KV_VALUE_BYTES,
     PKARR_PAYLOAD_BYTES,
 )
+from aspen.config.sections import PkarrConfig
 from tests.support.http.http2_client import TOKEN, Http2, connect_tls, http2
 from tests.support.http.http_fakes import Connection
 from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later

@@ -12,9 +12,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from structlog.testing import capture_logs
 
-from aspen.errors import HttpError
-from aspen.http.server.exchange import Request
-from aspen.limits import (
+from aspen.base.limits import (
     HTTP2_HEADER_BLOCK_BYTES,
     HTTP2_IDLE_FRAMES,
     HTTP2_RESETS,
@@ -22,6 +20,8 @@ from aspen.limits import (
     HTTP_HEAD_BYTES,
     KV_VALUE_BYTES,
 )
+from aspen.errors import HttpError
+from aspen.http.server.exchange import Request
 from tests.support.http.http2_client import (
     CONTINUATION,
     DATA,

@@ -246,7 +246,7 @@ async def test_key_belongs_to_one_request_and_caller(node):
 
 async def test_key_expires_in_an_idle_cluster(node, monkeypatch):
     await edit(node, "192.0.2.10", "key")
-    monkeypatch.setattr("aspen.limits.format.KV_REQUEST_MS", 1)
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUEST_MS", 1)
     stored_at_ms = int.from_bytes(stored_keys(node)[0][:8], "big")
     await eventually(lambda: node.node.clock.wall_ms() > stored_at_ms + 1)
     assert (await edit(node, "192.0.2.11", "key")).status == 200
@@ -297,7 +297,7 @@ async def test_long_refusal_is_shortened(node):
 
 async def test_automatic_keys_leave_room_for_others(node, nodes, monkeypatch):
     nodes.limit(AUTOMATIC_IDEMPOTENCY_KEYS=1)
-    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 2)
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUESTS", 2)
     assert (await edit(node, "192.0.2.1", "1", **AUTOMATIC)).status == 200
     assert (await edit(node, "192.0.2.2", "2", **AUTOMATIC)).error == (503, "too_many")
     assert (await node.send("PUT", "/v1/kv/k", b"", Idempotency_Key="2", **AUTOMATIC)).status == 503
@@ -305,7 +305,7 @@ async def test_automatic_keys_leave_room_for_others(node, nodes, monkeypatch):
     assert (await edit(node, "192.0.2.4", "4")).error == (503, "too_many")
     assert (await edit(node, "192.0.2.1", "1")).status == 200
     assert await served(node) == ["192.0.2.3"]
-    monkeypatch.setattr("aspen.limits.format.KV_REQUEST_MS", 0)  # Expired keys take no room.
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUEST_MS", 0)  # Expired keys take no room.
     assert (await edit(node, "192.0.2.5", "5", **AUTOMATIC)).status == 200
 
 
@@ -400,7 +400,7 @@ async def test_resumed_copy_inherits_nsec3(node):
 
 
 async def test_resumed_folder_copy_writes_no_key_twice(node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.KV_BATCH_KEYS", 1)
+    monkeypatch.setattr("aspen.base.limits.KV_BATCH_KEYS", 1)
     for name in "ab":
         await node.send("PUT", f"/v1/kv/app/{name}", b"old")
     body = {"prefix": b64encode(b"app/").decode(), "to": b64encode(b"new/").decode(), "overwrite": True}
@@ -438,7 +438,7 @@ async def test_step_that_a_later_change_prevents_is_reported(node):
 
 
 async def test_large_continuation_fails_only_the_repeat(node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.REQUEST_CONTINUATION_BYTES", 1)
+    monkeypatch.setattr("aspen.base.limits.REQUEST_CONTINUATION_BYTES", 1)
     repeat = await interrupted(node, "POST", f"{ZONE}/records", {**setting("192.0.2.11"), "ptr": True})
     assert await served(node) == ["192.0.2.11"]
     assert (await repeat()).error == INCOMPLETE
@@ -449,7 +449,7 @@ async def test_abandoned_requests_leave_room_only_for_small_continuations(node, 
         changes = [setting(address, f"{number:060}")["changes"][0] for number in range(name_count)]
         return "POST", f"{ZONE}/records", {"changes": changes, "ptr": True}
 
-    monkeypatch.setattr("aspen.limits.IDEMPOTENCY_TABLE_BYTES", 8_192)
+    monkeypatch.setattr("aspen.base.limits.IDEMPOTENCY_TABLE_BYTES", 8_192)
     await node.send(*change("192.0.2.10", 100))
     large = await interrupted(node, *change("192.0.2.11", 100))
     excess = await interrupted(node, *change("192.0.2.12", 100))
@@ -461,7 +461,7 @@ async def test_abandoned_requests_leave_room_only_for_small_continuations(node, 
 
 
 async def test_continuation_is_not_written_again_for_each_zone(node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.REQUEST_REFRESH_MS", 600_000)
+    monkeypatch.setattr("aspen.base.limits.format.REQUEST_REFRESH_MS", 600_000)
     for zone in "bcd":
         await node.send("POST", f"/v1/zones/{zone}.test/import", ZONE_FILE)
     rows = []

@@ -101,7 +101,7 @@ async def test_health_and_metrics_name_a_zone_to_its_readers(
 
 
 async def test_public_listener_does_not_confirm_the_admin_token(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.limits.FILES_WARN_PERCENT", 0)
+    monkeypatch.setattr("aspen.base.limits.FILES_WARN_PERCENT", 0)
     async with quiet_node(tmp_path, admin_addr="127.0.0.1:0", admin_token=ADMIN_TOKEN) as node:
         for address, reason in (
             (node.address, b"`open_files` is degraded"),

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from aspen.base.limits import PKARR_PUT_BATCH
 from aspen.errors import StorageError
-from aspen.limits import PKARR_PUT_BATCH
 from tests.support.http.http_fakes import Connection, get
 from tests.support.http.pkarr_helpers import metric_value, put, send_together
 from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later, packet, signed, somebody
@@ -102,7 +102,7 @@ async def test_failure_is_reported_to_every_put_in_the_batch(client, monkeypatch
                 response.status for response in await send_together(client, put_request(1), put_request(2))
             ] == [status] * 2
     with monkeypatch.context() as patch:
-        patch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 0)
+        patch.setattr("aspen.base.limits.RAFT_PENDING_PROPOSALS", 0)
         assert {item.error for item in await send_together(client, put_request(1), put_request(2))} == {
             (503, "overloaded")
         }

@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import NoLeader
 from tests.support.http.http2_client import OPERATOR, TOKEN, connect_tls, http2
 from tests.support.http.http_fakes import Connection, get

@@ -8,7 +8,7 @@ import sys
 import aiohttp
 import pytest
 
-from aspen.limits import HTTP_READ_BUFFER_BYTES
+from aspen.base.limits import HTTP_READ_BUFFER_BYTES
 from tests.support.http.http2_client import http2
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.client import Client, Services
 from aspen.errors import ClientCompacted, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from aspen.state.kv.commands import KvSet
@@ -141,7 +141,7 @@ GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
 
 
 async def test_conditions_transactions_and_counters(empty_node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
+    monkeypatch.setattr("aspen.base.limits.KV_MIN_REVISION_MS", 20)
     await check_transcript(empty_node, CONDITIONS)
 
 
@@ -300,7 +300,7 @@ async def test_scans_by_prefix_range_and_order(empty_node):
 
 
 async def test_pages_share_a_snapshot_and_range_deletes_are_batched(empty_node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.base.limits.format.KV_DELETE_RANGE_KEYS", 2)
     old = [(b"p%d" % n, b"old") for n in range(10)]
     async with Client([empty_node.url]) as kv:
         await kv.kv_batch([*old, (b"q", b"")])
@@ -318,7 +318,7 @@ async def test_pages_share_a_snapshot_and_range_deletes_are_batched(empty_node, 
 
 
 async def test_compacted_cursor_gets_410(empty_node, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 2)
+    monkeypatch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 2)
     await set_keys(empty_node, a=b"", b=b"", c=b"")
     cursor = (await empty_node.get("/v1/kv?limit=1")).json["cursor"]
     for n in range(5):
@@ -332,7 +332,7 @@ async def test_compacted_cursor_gets_410(empty_node, monkeypatch):
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
 async def test_client_recovers_from_a_revision_of_another_history(empty_node, monkeypatch, consistency):
     """This happens after a request to a node that was started from a restored backup by mistake."""
-    monkeypatch.setattr("aspen.limits.KV_MIN_REVISION_MS", 20)
+    monkeypatch.setattr("aspen.base.limits.KV_MIN_REVISION_MS", 20)
     await set_keys(empty_node, a=b"1")
     async with Client([empty_node.url], monotonic=True) as long_lived:
         long_lived.revision = limits.ROLLBACK_GAP + 1  # As if received from that node.

@@ -7,7 +7,7 @@ from base64 import b64encode
 
 import pytest
 
-from aspen.limits import KV_BATCH_COMMANDS, KV_SHARED_WRITE_BYTES, KV_SHARED_WRITE_KEYS
+from aspen.base.limits import KV_BATCH_COMMANDS, KV_SHARED_WRITE_BYTES, KV_SHARED_WRITE_KEYS
 from aspen.state.kv.commands import KvBatch, KvSet
 from aspen.state.level import LEVELS
 from tests.support.http.http_fakes import Answer, Connection

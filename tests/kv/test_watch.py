@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from aspen.base.limits import KV_WATCH_INDEX_BYTES
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable
-from aspen.limits import KV_WATCH_INDEX_BYTES
 from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys
@@ -82,7 +82,7 @@ async def test_watch_from_a_future_revision_is_rejected(empty_node, client):
 
 
 async def test_a_watch_that_starts_too_early_is_refused(empty_node, client, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 3)
+    monkeypatch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 3)
     await write(empty_node, *range(10))
     with pytest.raises(ClientCompacted) as refused:
         await anext(client.kv_watch(start=5))

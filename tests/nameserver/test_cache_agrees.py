@@ -8,7 +8,7 @@ from contextlib import closing
 import dns.message
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from tests.nameserver.cache_site import Site, WrongReply
 from tests.nameserver.cache_walk import walk
 from tests.support.dns.dns_servers import lines, query_for

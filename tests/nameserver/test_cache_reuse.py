@@ -14,7 +14,7 @@ import dns.rdatatype
 import pytest
 from dns.edns import ECSOption, GenericOption
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.state.kv.commands import KvSet

@@ -9,13 +9,13 @@ from contextlib import closing
 
 import pytest
 
-from aspen.base.z32 import encode_key
-from aspen.dns.wire.message import FLAG_TC, A, Rcode
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_CACHE_ENTRY_BYTES,
     DNS_CHANGE_RING_SIZE,
     DNS_ZONE_LOOKUPS,
 )
+from aspen.base.z32 import encode_key
+from aspen.dns.wire.message import FLAG_TC, A, Rcode
 from aspen.nameserver.udp_answers import WorkerMetric
 from aspen.state.store.status_page import StatusPage
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneDelete, ZoneUpdate
@@ -105,7 +105,7 @@ def test_packet_change_invalidates_only_its_replies():
 
 @pytest.mark.parametrize("name", ["b00000.moved.test", f"b00000.{KEY_NAME}", "a.b00000"])
 def test_the_cache_is_bounded(monkeypatch, name):
-    monkeypatch.setattr("aspen.limits.DNS_CACHE_BYTES", 20_000)
+    monkeypatch.setattr("aspen.base.limits.DNS_CACHE_BYTES", 20_000)
     worker = Worker(Served("* 30 A 192.0.2.1", [zone_from_text("test.", "moved DNAME example.")]))
     sample = query_for(name)
     for number in range(2_000):

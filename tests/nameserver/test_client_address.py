@@ -25,7 +25,7 @@ from aspen.client.zones import NodeZones
 from aspen.config import HttpsConfig
 from aspen.dns.wire.message import FLAG_TC, FLAGS_OFFSET
 from aspen.errors import ConfigError
-from aspen.queries.core.summary import Row, Selection
+from aspen.nameserver.queries.core.summary import Row, Selection
 from tests.support.dns.split_zone import WWW, ZONE, add_split_zone, admin_url, chunks, view_of
 from tests.support.e2e.ports import free_port
 from tests.support.net.proxy_headers import LOCAL_HEADER, proxy_header

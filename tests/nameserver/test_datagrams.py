@@ -8,9 +8,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
+from aspen.base.limits import DNS_QUERY_BYTES, DNS_UDP_BATCH
 from aspen.nameserver.datagrams import Datagrams
-from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
+from aspen.transport.sockets import bind_udp, bind_udp_and_tcp
 from tests.support.dns.encrypted import SECONDS
 
 on_loopback = pytest.mark.parametrize("ends", [("127.0.0.1", "127.0.0.1")], indirect=True)

@@ -9,8 +9,8 @@ import asyncio
 import dns.message
 import pytest
 
+from aspen.base.limits import DNS_CNAME_CHAIN
 from aspen.errors import NetworkError
-from aspen.limits import DNS_CNAME_CHAIN
 from tests.nameserver.external_source import WAIT, FakePacketSource
 from tests.support.dns.dns_servers import KEY_NAME, Served, lines, outline, query_for
 from tests.support.dns.doq_peers import Doq

@@ -2,7 +2,7 @@
 
 import pytest
 
-from aspen.limits import DNS_UDP_BATCH, DNS_UDP_PAUSE_US, DNS_UPSTREAM_PAUSE_US
+from aspen.base.limits import DNS_UDP_BATCH, DNS_UDP_PAUSE_US, DNS_UPSTREAM_PAUSE_US
 from aspen.nameserver.pacing import Pacer
 
 

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from aspen import limits
-from aspen.limits import format
+from aspen.base import limits
+from aspen.base.limits import format
 from aspen.nameserver.registry_reader import RegistryReader
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.kv.reader import LmdbKvSource

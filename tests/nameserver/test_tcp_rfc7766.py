@@ -12,7 +12,7 @@ import dns.rcode
 import pytest
 from dns.message import make_query
 
-from aspen.limits import DNS_TCP_PIPELINE
+from aspen.base.limits import DNS_TCP_PIPELINE
 from tests.support.dns.dns_servers import KEY_NAME, query_for, unreadable
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, client_context
 from tests.support.dns.loopback import exchange, framed, receive, serving
@@ -29,7 +29,7 @@ with_and_without_tls = pytest.mark.parametrize("tls", [False, True], ids=["tcp",
 
 @pytest.fixture
 async def listener(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 600_000)
+    monkeypatch.setattr("aspen.base.limits.TLS_HANDSHAKE_MS", 600_000)
     async with AsyncExitStack() as stack:
         yield StreamListener(tmp_path, stack)
 
@@ -210,7 +210,7 @@ async def test_missing_or_unknown_alpn_is_accepted(listener, alpn):
 
 
 async def test_stalled_handshake_times_out(listener, monkeypatch):
-    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKE_MS", 100)
+    monkeypatch.setattr("aspen.base.limits.TLS_HANDSHAKE_MS", 100)
     await listener.open(tls=True)
     silent, _ = await listener.connect(ssl=None)
     await trickle(*await listener.connect(ssl=None), b"\x16\x03\x01\x02\x00\x01\x00" * 70)
@@ -220,7 +220,7 @@ async def test_stalled_handshake_times_out(listener, monkeypatch):
 
 
 async def test_oldest_handshake_is_evicted(listener, monkeypatch):
-    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES", 4)
+    monkeypatch.setattr("aspen.base.limits.TLS_HANDSHAKES", 4)
     await listener.open(tls=True)
     sockets = [socket.create_connection(listener.address) for _ in range(12)]  # before the server accepts any
     await turns_until(lambda: listener.refused_handshakes == 8 or listener.handshakes > 4)
@@ -233,9 +233,9 @@ async def test_oldest_handshake_is_evicted(listener, monkeypatch):
 
 
 async def test_handshakes_per_client_are_limited(listener, monkeypatch):
-    monkeypatch.setattr("aspen.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
+    monkeypatch.setattr("aspen.base.limits.TLS_HANDSHAKES_PER_CLIENT", 3)
     await listener.open(tls=True)
-    monkeypatch.setattr("aspen.tcp.clients.Clients.limit_key", lambda *_: "192.0.2.1")
+    monkeypatch.setattr("aspen.transport.tcp.clients.Clients.limit_key", lambda *_: "192.0.2.1")
     waiting = [await listener.connect(ssl=None) for _ in range(5)]
     await eventually(lambda: listener.refused_handshakes == 2)
     assert listener.handshakes == 3

@@ -21,10 +21,12 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.both_loops
 
 QUERY = query_for()
-OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.net"
+OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.peers"
 HEAVY = {
     "aspen.nameserver.worker": "dns dnslib",
-    "aspen.telemetry.logs, aspen.cluster.early_start": f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}",
+    "aspen.base.telemetry.logs, aspen.cluster.early_start": (
+        f"aiohttp aioquic rich pydantic {OF_A_WHOLE_NODE}"
+    ),
 }
 
 

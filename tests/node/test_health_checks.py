@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import StorageError, StorageFull
 from tests.node.fake_health import verdict
 from tests.support.real_node import real_node, url_of

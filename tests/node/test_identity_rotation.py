@@ -7,7 +7,7 @@ from aspen.identity import Identity
 from aspen.node import bootstrap_node
 from aspen.raft.core.messages import ConfState
 from aspen.raft.core.roster import Member
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.storage import RaftStorage
 from tests.support.real_node import COOKIE, config_of, real_node, url_of
 from tests.support.state.stores import opened
 

@@ -10,7 +10,7 @@ import dns.rcode
 import lmdb
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.settings import LmdbSettings
 from tests.support.e2e.cluster import HOST, NodeProcess, https_settings, wait_settled
 from tests.support.real_node import real_node, url_of

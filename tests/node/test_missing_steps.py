@@ -21,8 +21,8 @@ INIT_STEP = (
 
 @pytest.mark.source
 async def test_node_without_a_cluster_says_how_to_get_one(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PROPOSE_MS", 1)
-    monkeypatch.setattr("aspen.limits.RAFT_READ_MS", 1)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSE_MS", 1)
+    monkeypatch.setattr("aspen.base.limits.RAFT_READ_MS", 1)
     with capture_logs() as logs:
         node = await bootstrap_node(config_of(tmp_path, node_id=1, cluster_secret=COOKIE, profile="lan"))
     async with node, NodeClient(url_of(node)) as client:

@@ -9,7 +9,7 @@ import pytest
 
 from aspen.config import HttpsConfig
 from aspen.errors import ConfigError
-from aspen.nameserver.sockets import bind_udp_and_tcp, request_source
+from aspen.transport.sockets import bind_udp_and_tcp, request_source
 from tests.support.e2e.ports import free_port
 from tests.support.lab.lab import in_namespace
 from tests.support.lab.machines import add_ipv6, on_one_lan

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from tests.support.e2e.forked import with_limits
 from tests.support.real_node import set_limit
 
@@ -27,8 +27,8 @@ def test_inlined_limit_cannot_be_overridden(monkeypatch, method):
 @pytest.mark.parametrize(
     "constant",
     [
-        "aspen.limits.WRITER_YIELD_MS",
-        "aspen.raft.node.writer.WRITER_YIELD_MS",
+        "aspen.base.limits.WRITER_YIELD_MS",
+        "aspen.raft.shell.writer.WRITER_YIELD_MS",
         "aspen.dns.dnssec.signer._EMPTY_NODE",
     ],
 )

@@ -1,6 +1,6 @@
 """A library whose private names Aspen uses has an upper bound, and those names still do their job.
 
-aioquic's are tested in `tests/net/test_quic_internals.py`, and PyNaCl's by every test of DNS cookies.
+aioquic's are tested in `tests/transport/quic/test_internals.py`, and PyNaCl's by every test of DNS cookies.
 """
 
 import tomllib
@@ -11,8 +11,8 @@ import structlog
 import typer
 from packaging.requirements import Requirement
 
-from aspen.telemetry.embedded_log import divert_log
-from aspen.telemetry.metrics import ProcessCollector
+from aspen.base.telemetry.embedded_log import divert_log
+from aspen.base.telemetry.metrics import ProcessCollector
 from tests.support import REPOSITORY
 
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.config import IrohConfig
 from aspen.node import Node
 from tests.support import REPOSITORY

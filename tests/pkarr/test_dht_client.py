@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
+from aspen.base.limits import DHT_ADDRESS_REPORTERS, DHT_CLOSEST
 from aspen.errors import NetworkError
-from aspen.limits import DHT_ADDRESS_REPORTERS, DHT_CLOSEST
 from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
 from tests.support.pkarr.small_dht import HOST, query_node, running, signed_item
@@ -18,8 +18,8 @@ TARGET = bytes(20)
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 60_000)
-    monkeypatch.setattr("aspen.limits.DHT_JOIN_PAUSE_MS", 1)
+    monkeypatch.setattr("aspen.base.limits.DHT_QUERY_MS", 60_000)
+    monkeypatch.setattr("aspen.base.limits.DHT_JOIN_PAUSE_MS", 1)
 
 
 async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():
@@ -93,7 +93,7 @@ async def test_unreachable_bootstrap_node_is_fatal_only_if_alone(monkeypatch):
             await client.start()
             assert (await client.get(KEY)).nodes_answered == answers
             away.datagram_received = lambda *_: None
-            monkeypatch.setattr("aspen.limits.DHT_QUERY_MS", 1)
+            monkeypatch.setattr("aspen.base.limits.DHT_QUERY_MS", 1)
             await client.close()
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
+from aspen.base.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
 from aspen.identity import Address
-from aspen.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
 from aspen.pkarr.core.dht_lookup import Candidate, Lookup
 from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
 from tests.support.tiers import seeds

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import NetworkError
 from aspen.pkarr.client import DhtSource, Publisher
 from tests.support.pkarr.model_dht import BITS, ModelDht, now_s, simulated

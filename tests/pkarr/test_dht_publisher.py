@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 from aiohttp import ClientSession
 
-from aspen import limits
+from aspen.base import limits
 from aspen.pkarr.core.krpc import TOO_BIG
 from aspen.state.packets.commands import PacketPut
 from tests.support.pkarr.small_dht import HOST, query_node, running, started_publisher

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS
 from aspen.errors import NetworkError, NoLeader
-from aspen.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtLookup
 from aspen.pkarr.dht_network import DhtNetwork

@@ -5,7 +5,7 @@ import gc
 
 import pytest
 
-from aspen.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
+from aspen.base.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketDelete, PacketsExpire, PacketsPut

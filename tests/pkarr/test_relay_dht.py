@@ -5,7 +5,7 @@ import dns.message
 import dns.rcode
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.pkarr.core.krpc import item_fields
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.core.records import build_message

@@ -2,8 +2,8 @@
 
 import pytest
 
+from aspen.base.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
 from aspen.errors import ControlPlaneError, RaftWireError
-from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
 from aspen.raft.core import admission, messages
 from aspen.raft.core.admission import AddLearner, AnnounceKey, ChangeVoters, Promote, RefusalCode, Remove
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind

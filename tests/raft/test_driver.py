@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from aspen.base.telemetry.tracing import Trace
 from aspen.errors import ControlPlaneError, NoLeader, NoRoom, OutcomeUnknown, Overloaded, StorageFull
 from aspen.raft.core import refill
 from aspen.raft.core.admission import AddLearner, ChangeRefusal, RefusalCode, Remove
@@ -14,7 +15,6 @@ from aspen.raft.core.messages import MessageType as M
 from aspen.raft.core.ports import MARKER, AppendJob, ApplyJob, encode_trace_marker, open_envelope, seal
 from aspen.raft.core.rawnode import Role
 from aspen.raft.core.roster import Roster
-from aspen.telemetry.tracing import Trace
 from tests.support.raft import raft_driven
 from tests.support.raft.raft_cluster import snapshot
 from tests.support.raft.raft_driven import (
@@ -477,7 +477,7 @@ def test_rejected_change_reports_reason_in_its_marker():
 
 
 def test_batch_of_cancelled_writes_proposes_nothing(monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 1)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSAL_BATCH", 1)
     node = Node()
     node.propose().cancel()
     node.propose(MARKER, change=Remove(3).change(roster()))

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from aspen.base.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
+from aspen.base.telemetry.tracing import CURRENT, Trace
 from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
-from aspen.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
 from aspen.raft.core.messages import Entry
 from aspen.raft.core.pending import PendingProposals, PendingReads
 from aspen.raft.core.ports import ApplyJob, open_envelope
-from aspen.telemetry.tracing import CURRENT, Trace
 
 INCARNATION = b"12345678"
 LATER_S = 3_600.0
@@ -112,7 +112,7 @@ async def test_dropped_proposal_is_reported_as_not_written(proposals):
 
 
 async def test_excess_proposals_are_rejected_immediately(proposals, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PENDING_PROPOSALS", 2)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PENDING_PROPOSALS", 2)
     proposals.ask(b"1")
     proposals.ask(b"2")
     with pytest.raises(Overloaded):
@@ -120,7 +120,7 @@ async def test_excess_proposals_are_rejected_immediately(proposals, monkeypatch)
 
 
 async def test_batches_are_bounded_and_oldest_first(proposals, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PROPOSAL_BATCH", 2)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSAL_BATCH", 2)
     for i in range(5):
         proposals.ask(b"%d" % i)
     batches = [[command for _, command in proposals.take(0)] for _ in range(4)]
@@ -190,7 +190,7 @@ async def test_an_unconfirmed_read_ends_as_no_leader(reads):
 
 
 async def test_reads_are_bounded(reads, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PENDING_READS", 1)
     future = reads.ask()
     with pytest.raises(Overloaded):
         reads.ask()
@@ -212,7 +212,7 @@ class Caller:
 
 async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
     """The client disconnected, or the caller was cancelled, while no leader was known."""
-    monkeypatch.setattr("aspen.limits.RAFT_CLIENT_RECHECK_MS", 0)
+    monkeypatch.setattr("aspen.base.limits.RAFT_CLIENT_RECHECK_MS", 0)
     callers = [Caller() for _ in range(3)]
     futures = []
     for n, caller in enumerate(callers):
@@ -298,7 +298,7 @@ async def test_finished_read_is_released(reads):
 
 
 async def test_finished_reads_do_not_count_towards_the_limit(reads, monkeypatch):
-    monkeypatch.setattr("aspen.limits.RAFT_PENDING_READS", 1)
+    monkeypatch.setattr("aspen.base.limits.RAFT_PENDING_READS", 1)
     reads.ask().cancel()
     assert not reads.ask().done()
 

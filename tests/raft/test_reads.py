@@ -2,8 +2,8 @@
 
 import pytest
 
+from aspen.base.limits import RAFT_PENDING_READS
 from aspen.errors import ConfigError
-from aspen.limits import RAFT_PENDING_READS
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.rawnode import RawNode, ReadOnlyOption, Role
 from tests.support.raft.raft_cluster import (

@@ -7,7 +7,7 @@ import pytest
 from aspen.errors import StorageSetBack
 from aspen.raft.core.messages import Entry, HardState, MessageType
 from aspen.raft.core.progress import ReplicationState
-from aspen.raft.node.storage import RaftStorage
+from aspen.raft.shell.storage import RaftStorage
 from aspen.state.store.environment import Store
 from tests.support.raft.raft_cluster import Cluster, entries, lone_node, raw_node, storage, storage_of, tell
 

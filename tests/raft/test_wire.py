@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aspen.base.limits import RAFT_FRAME_BYTES
 from aspen.errors import RaftWireError
-from aspen.limits import RAFT_FRAME_BYTES
 from aspen.raft.core import messages
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, decode_message, encode_message
 

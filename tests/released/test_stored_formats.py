@@ -15,8 +15,8 @@ from aspen.errors import StorageError
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState
 from aspen.raft.core.ports import seal
 from aspen.raft.core.roster import Member, Roster
-from aspen.raft.node import log_files, storage
-from aspen.raft.node.storage import NodeRecord, RaftStorage
+from aspen.raft.shell import log_files, storage
+from aspen.raft.shell.storage import NodeRecord, RaftStorage
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.store.environment import Store
@@ -90,7 +90,7 @@ sys.argv = ["aspen", "node", "compact", "--data-dir", str(data_dir)]
 main()
 """
 CRASH_IN_MIGRATION = """
-from aspen.raft.node import storage
+from aspen.raft.shell import storage
 from aspen.state.store.environment import Store
 
 storage.write_to = lambda *_: os._exit(0)
@@ -199,7 +199,7 @@ def test_interrupted_migration_restarts(written, tmp_path, monkeypatch):
         calls = itertools.count(1)
         data_dir = shutil.copytree(written, tmp_path / str(step))
         with closing(Store.open(data_dir)) as store, monkeypatch.context() as patch, suppress(Interrupted):
-            patch.setattr("aspen.limits.RAFT_LOG_RECORD_BYTES", 20_000)
+            patch.setattr("aspen.base.limits.RAFT_LOG_RECORD_BYTES", 20_000)
             patch.setattr(storage, "RAFT_LOG_RECORD_BYTES", 20_000)
             for module, names in changing.items():
                 for name in names:

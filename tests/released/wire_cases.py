@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 
 import dns.message
 
-from aspen import limits
+from aspen.base import limits
 from tests.released.wire_clients import Frame, Wait, split_header
 from tests.support.http.http2_client import (
     CONTINUATION,

@@ -91,7 +91,7 @@ def load(name: str) -> Module | None:
 
 
 def resolve(dotted: str) -> Definition | None:
-    """Return where a name such as `aspen.limits.ZONES` is defined, or None if that is outside the package."""
+    """Return where a dotted name is defined, or None if that is outside the package."""
     module_name, _, name = dotted.rpartition(".")
     module = load(module_name) if module_name.startswith("aspen") else None
     if module is None:

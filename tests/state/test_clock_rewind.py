@@ -1,6 +1,6 @@
 """`ClockRewind` rewinds the state machine's clock, and clamps the timestamps that expiry is based on."""
 
-from aspen.limits.format import CLOCK_REWIND_BATCH, KV_REQUEST_MS
+from aspen.base.limits.format import CLOCK_REWIND_BATCH, KV_REQUEST_MS
 from aspen.state.commands import ClockRewind
 from aspen.state.kv.commands import KvOnce, KvReplayed, KvSet
 from aspen.state.packets.commands import PacketsExpire

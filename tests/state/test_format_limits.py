@@ -2,8 +2,8 @@
 
 import pytest
 
-from aspen import limits
-from aspen.limits import format as format_limits
+from aspen.base import limits
+from aspen.base.limits import format as format_limits
 from tests.state.reachable import Definition, load, path_to, reachable_from
 
 PINNED = {
@@ -92,13 +92,13 @@ NOT_REPLICATED = {
     "aspen.state.store.renewals.logical_packets": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",
     "aspen.state.state_hash": "the state hashes that a node keeps in memory",
-    "aspen.limits.DNS_CHANGE_RING_SIZE": "when a node empties its DNS caches",
+    "aspen.base.limits.DNS_CHANGE_RING_SIZE": "when a node empties its DNS caches",
 }
-"""The modules that may read `aspen.limits`, and the limit that any may read, with what they decide."""
+"""The modules that may read `aspen.base.limits`, and the limit that any may read, with what they decide."""
 
 
 def is_tunable(module):
-    return module.startswith("aspen.limits") and module != "aspen.limits.format"
+    return module.startswith("aspen.base.limits") and module != "aspen.base.limits.format"
 
 
 @pytest.fixture(scope="module")
@@ -124,9 +124,9 @@ def test_apply_reads_no_tunable_limit(reached):
         for read in load(reader.module).references(reader.name)
         if is_tunable(read.module) and str(read) not in NOT_REPLICATED
     }
-    assert not found, "Read these from aspen.limits.format:\n" + "\n".join(sorted(found))
+    assert not found, "Read these from aspen.base.limits.format:\n" + "\n".join(sorted(found))
 
 
 def test_apply_reads_every_format_limit(reached):
     """This also shows that the search finds the handlers, the validators and what they call."""
-    assert {each.name for each in reached if each.module == "aspen.limits.format"} == set(PINNED)
+    assert {each.name for each in reached if each.module == "aspen.base.limits.format"} == set(PINNED)

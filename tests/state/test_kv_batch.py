@@ -2,7 +2,7 @@
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.kv import commands as kv
 from aspen.state.kv.validation import may_share
@@ -23,8 +23,8 @@ def state_of(member):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_batch_equals_its_commands_in_order(monkeypatch, seed):
-    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1 + 10 * seed)
-    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 4 + 4 * seed)
+    monkeypatch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 1 + 10 * seed)
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUESTS", 4 + 4 * seed)
     dice = Dice(seed)
     together, apart = Member(), Member()
     for _ in range(100):

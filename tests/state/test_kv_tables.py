@@ -1,6 +1,6 @@
 """The key-value tables: ranges, transactions, past revisions and history compaction.
 
-`tests/api/test_kv_contract.py` covers single-key operations as clients see them.
+`tests/node/api/test_kv_contract.py` covers single-key operations as clients see them.
 """
 
 from itertools import product
@@ -39,10 +39,10 @@ def test_range_delete_respects_the_per_command_limit(member, monkeypatch):
     member.put(a="", ab="", abc="", ac="", b="", c="")
     assert member.apply(KvDeleteRange(b"ab", b"ac")) == KvResult(2, 2)
     assert member.keys() == [b"a", b"ac", b"b", b"c"]
-    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.base.limits.format.KV_DELETE_RANGE_KEYS", 2)
     results = [member.apply(DELETE_ALL) for _ in range(3)]
     assert results == [KvResult(3, 2, more=True), KvResult(4, 2), KvResult(4, 0)]
-    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_BYTES", 1)
+    monkeypatch.setattr("aspen.base.limits.format.KV_DELETE_RANGE_BYTES", 1)
     member.put(a="x", b="x")
     assert member.apply(DELETE_ALL) == KvResult(6, 1, more=True), "at least one key is always deleted"
 
@@ -119,7 +119,7 @@ def test_transaction_is_one_revision_and_reads_its_own_writes(member, monkeypatc
     assert member.apply(KvTxn((), (TxnGet(b"a"),))).revision == 2, (
         "a read-only transaction doesn't advance the revision"
     )
-    monkeypatch.setattr("aspen.limits.format.KV_SCAN_BYTES", 100)
+    monkeypatch.setattr("aspen.base.limits.format.KV_SCAN_BYTES", 100)
     member.put(a="x" * 80)
     too_much = KvTxn((), (TxnDelete(b"b"), TxnPut(b"c", b"x" * 80), TxnGet(b"a"), TxnGet(b"c")))
     assert (member.apply(too_much).code, member.pairs()) == ("result_too_large", [(b"a", b"x" * 80)])
@@ -132,7 +132,7 @@ def test_retained_revisions_and_events_match_a_model(commands, kept, descending)
     member = Member()
     model = {0: {}}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", kept)
+        patch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", kept)
         for command in commands:
             revision = member.apply(command).revision
             model[revision] = dict(member.pairs())
@@ -157,7 +157,7 @@ def test_retained_revisions_and_events_match_a_model(commands, kept, descending)
         member.get(b"a", state.revision + 1)
     member.put(z="1")
     with pytest.MonkeyPatch.context() as patch:  # compaction leaves nothing behind
-        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
+        patch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 1)
         member.put(z="2")
     assert (member.history().events, member.history().compacted) == (1, state.revision + 1)
     assert member.sizes("kv_history", "kv_tombstones") == (1, 0)
@@ -166,7 +166,7 @@ def test_retained_revisions_and_events_match_a_model(commands, kept, descending)
 
 
 def test_history_size_is_limited_and_reported_exactly(member, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_BYTES", 1_000)
+    monkeypatch.setattr("aspen.base.limits.format.KV_HISTORY_BYTES", 1_000)
     for n in range(20):
         member.put(a="x" * 100 + str(n))
     state = member.history()
@@ -206,7 +206,7 @@ def test_memory_and_disk_stores_agree(tmp_path_factory, commands):
     with opened(tmp_path_factory.mktemp("kv")) as store, pytest.MonkeyPatch.context() as patch:
         disk = Member(store)
         memory = Member()
-        patch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 5)
+        patch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 5)
         assert [*map(disk.apply, commands)] == [*map(memory.apply, commands)]
         assert rows(store, KV_TABLES) == rows(memory.store, KV_TABLES)
         for how in product((False, True), (None, disk.history().compacted)):

@@ -3,7 +3,7 @@
 import pytest
 
 from aspen.api import TxnGet, TxnPut
-from aspen.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
+from aspen.base.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
 from aspen.state.kv import commands as kv
 from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
 from tests.support.state.state_member import Member
@@ -71,7 +71,7 @@ def test_renewal_before_expiry_wins(log):
 
 
 def test_large_lease_is_deleted_in_batches_and_frozen(log, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.KV_DELETE_RANGE_KEYS", 2)
+    monkeypatch.setattr("aspen.base.limits.format.KV_DELETE_RANGE_KEYS", 2)
     lease = log.apply(LeaseGrant(5_000)).lease
     log.set("abcde", lease=lease)
     assert log.apply(LeaseRevoke(lease)).changed == 2
@@ -82,8 +82,8 @@ def test_large_lease_is_deleted_in_batches_and_frozen(log, monkeypatch):
 
 
 def test_lease_and_idempotency_key_limits(log, monkeypatch):
-    monkeypatch.setattr("aspen.limits.format.LEASES", 1)
-    monkeypatch.setattr("aspen.limits.format.KV_REQUESTS", 1)
+    monkeypatch.setattr("aspen.base.limits.format.LEASES", 1)
+    monkeypatch.setattr("aspen.base.limits.format.KV_REQUESTS", 1)
     assert log.apply(LeaseGrant(5_000)).lease == 1
     assert log.apply(LeaseGrant(5_000)).code == log.set("a", ttl_ms=5_000).code == "too_many"
     assert log.keys() == []

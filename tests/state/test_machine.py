@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aspen.base.limits import DNS_CHANGE_RING_SIZE
 from aspen.errors import StorageError
-from aspen.limits import DNS_CHANGE_RING_SIZE
 from aspen.state.commands import Command, Rejected, encode_command
 from aspen.state.kv.commands import KvDelete, KvSet, KvTxn, TxnPut
 from aspen.state.level import CLUSTER_SETTING, LEVELS, check_level, cluster_level

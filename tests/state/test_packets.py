@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import CommandError
 from aspen.state.commands import validate_command
 from aspen.state.packets import commands

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store, make_current
 from aspen.state.store.preload import Preloader

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import StorageFull
 from aspen.pkarr.core.records import build_message
 from aspen.state.commands import ClockRewind, encode_command

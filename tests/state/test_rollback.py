@@ -4,8 +4,8 @@ from itertools import pairwise
 
 import pytest
 
+from aspen.base.limits import ROLLBACK_GAP, ROLLBACKS_KEPT
 from aspen.errors import KeyValueStoreError
-from aspen.limits import ROLLBACK_GAP, ROLLBACKS_KEPT
 from aspen.state.kv.commands import LeaseGrant
 from tests.support.state.state_member import Member, packet
 
@@ -40,7 +40,7 @@ def test_watcher_of_lost_revisions_gets_a_resume_point(state, lost):
 
 def test_only_watchers_of_surviving_revisions_can_resume(state, monkeypatch):
     assert [state.seen(after) for after in (2, 3, NEW - 1, NEW)] == [[3, NEW], [NEW], [NEW], []]
-    monkeypatch.setattr("aspen.limits.format.KV_HISTORY_EVENTS", 1)
+    monkeypatch.setattr("aspen.base.limits.format.KV_HISTORY_EVENTS", 1)
     state.put(k="newer")
     for lost in (4, NEW - 2):
         with pytest.raises(KeyValueStoreError.Compacted):

@@ -10,13 +10,13 @@ from aspen import errors
 from aspen.client import Changes
 from aspen.client.calls import HttpResponse, read_event, response_error
 from aspen.config.joined import JOINED_FILE, read_joined
-from aspen.discovery.core import bootstrap, join
-from aspen.discovery.core.gossip import UnverifiedAnnouncement, decode_message
 from aspen.nameserver import members_file
+from aspen.peers.discovery.core import bootstrap, join
+from aspen.peers.discovery.core.gossip import UnverifiedAnnouncement, decode_message
 from aspen.raft.core.messages import Entry, EntryKind, Message, MessageType, Snapshot, decode_conf_change
 from aspen.raft.core.messages import decode_message as decode_raft_message
 from aspen.raft.core.roster import decode_context, decode_roster
-from aspen.raft.node.snapshots import decode_reference
+from aspen.raft.shell.snapshots import decode_reference
 from aspen.state.commands import decode_command
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.store.backup_format import Decoder, Encoder

@@ -9,9 +9,9 @@ from dns.rdatatype import CNAME, DNAME, NS, SOA, TXT, A
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from aspen.base.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import ZoneSettings
-from aspen.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
 from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c

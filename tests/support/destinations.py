@@ -1,9 +1,9 @@
 """Stores destinations of notifications directly, which saves starting Apprise to check their URLs."""
 
-from aspen.identity.key_encryption import KeyEncryptor
+from aspen.cluster.notifications.core.policy import Record
+from aspen.cluster.notifications.destinations import RECORDS, Destinations
 from aspen.node import Node
-from aspen.notifications.core.policy import Record
-from aspen.notifications.destinations import RECORDS, Destinations
+from aspen.state.key_encryption import KeyEncryptor
 
 
 async def store_destination(node: Node, name: str, failure: str | None = None, url: str = "") -> None:

@@ -14,12 +14,12 @@ from unittest.mock import AsyncMock
 
 from aspen.api import ZoneClient
 from aspen.base.eventual import Promise, resolve, then
+from aspen.base.telemetry.tracing import CURRENT
 from aspen.node import Node
 from aspen.state.commands import validate_command
 from aspen.state.packets.commands import PacketsFrom
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import ZoneAttributed
-from aspen.telemetry.tracing import CURRENT
 from tests.support.http.http_fakes import Answer, Client, Connection, EventStream, get
 from tests.support.real_node import real_node
 from tests.support.waiting import eventually

@@ -15,8 +15,8 @@ from unittest.mock import patch
 import pytest
 import structlog
 
-from aspen import limits
-from aspen.telemetry import logs
+from aspen.base import limits
+from aspen.base.telemetry import logs
 
 
 def pytest_configure() -> None:

@@ -74,7 +74,7 @@ def url_of(node: Node) -> str:
 
 
 def set_limit(monkeypatch: Any, name: str, value: float) -> None:
-    """Override a constant of `aspen.limits`, including in the modules that have imported it."""
+    """Override a constant of `aspen.base.limits`, including in the modules that have imported it."""
     modules = [each for path, each in sys.modules.items() if path.startswith("aspen.") and name in vars(each)]
     assert modules, f"no module of Aspen has a constant named {name}"
     for module in modules:

@@ -48,7 +48,7 @@ def changed_settings(zone: str) -> set[str]:
 
 def dashboard_settings() -> set[str]:
     """Return the fields of the settings form, and the settings that other controls send."""
-    folder = REPOSITORY / "aspen/ui/zones"
+    folder = REPOSITORY / "aspen/dashboard/zones"
     source = "".join(file.read_text("utf-8") for file in folder.rglob("*.js"))
     (form,) = re.findall(r"^const SETTINGS = \{(.*?)^\};", source, re.DOTALL | re.MULTILINE)
     fields = re.findall(r"^  (\w+):", form, re.MULTILINE)

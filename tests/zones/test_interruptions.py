@@ -45,7 +45,7 @@ def narrow_loopback(monkeypatch):
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     """A folder of two keys then takes two commands."""
-    monkeypatch.setattr("aspen.limits.KV_BATCH_KEYS", 1)
+    monkeypatch.setattr("aspen.base.limits.KV_BATCH_KEYS", 1)
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import pytest
 import requests
 from structlog.testing import capture_logs
 
-from aspen.api.views import ViewClient
-from aspen.api.zones import ZoneClient
 from aspen.errors import ZoneError
+from aspen.node.api.views import ViewClient
+from aspen.node.api.zones import ZoneClient
 from tests.support.cli.runner import aspen
 from tests.support.real_node import NodeThread, node_in_thread, url_of
 

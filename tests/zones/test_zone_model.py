@@ -11,8 +11,8 @@ import dns.update
 import msgspec
 import pytest
 
-from aspen.api.zones import RecordChange
 from aspen.errors import InputError, ZoneError
+from aspen.node.api.zones import RecordChange
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.dns.split_site import split_site
 from tests.support.node_handle import quiet_node

@@ -37,6 +37,7 @@ from typing import Any, Final
 
 import tomli_w
 
+from aspen.base.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
 from aspen.base.tasks import start_task
 from aspen.cli.dev.quiet_log import quiet_line
 from aspen.cli.failures import Exit
@@ -49,7 +50,6 @@ from aspen.config.sections import DnsServerConfig
 from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
 from aspen.identity import Identity, format_address
-from aspen.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
 
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"

@@ -8,8 +8,8 @@ from typing import Annotated, Literal
 
 import typer
 
+from aspen.base.limits import RAFT_MEMBERS
 from aspen.cli.command import option
-from aspen.limits import RAFT_MEMBERS
 
 Port = Annotated[int, option(help="Port of node 1. The other nodes count up from it.", min=1, max=65_535)]
 

@@ -11,9 +11,9 @@ from typing import Final
 
 import typer
 
+from aspen.base.limits import DIG_TIMEOUT_MAX_MS, DIG_TIMEOUT_MS, DIG_TRIES, DIG_TRIES_MAX, DNS_UDP_EDNS_BYTES
 from aspen.cli.durations import duration
 from aspen.errors import InputError
-from aspen.limits import DIG_TIMEOUT_MAX_MS, DIG_TIMEOUT_MS, DIG_TRIES, DIG_TRIES_MAX, DNS_UDP_EDNS_BYTES
 
 _DIG_SPLIT_CHARS: Final = 56
 """By default, dig splits long base64 and hexadecimal fields into chunks of this size."""

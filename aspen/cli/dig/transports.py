@@ -6,11 +6,11 @@ import socket
 from collections.abc import Callable
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES, ZONE_RECORDS
 from aspen.cli.dig.query_options import QueryOptions
 from aspen.dns.text.inspect import FormattedResponse, decode_response
 from aspen.dns.wire.message import is_reply
 from aspen.errors import AspenError, ClientUnavailable, DnsWireError, InputError
-from aspen.limits import DNS_TCP_MESSAGE_BYTES, ZONE_RECORDS
 
 if TYPE_CHECKING:
     import ssl

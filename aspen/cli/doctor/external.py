@@ -16,19 +16,19 @@ from typing import Final
 
 import aiohttp
 
+from aspen.base.limits import DHT_LOOKUP_MS, DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
 from aspen.base.tasks import wait_at_most
 from aspen.base.token_secrets import hide_url_tokens
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.config import ClusterBootstrapConfig, parse_address
 from aspen.config.forwarding import parse_resolver
-from aspen.discovery.sources import dht_host, uses_dht
 from aspen.dns.client import DnsClient, DohDns, PlainDns
 from aspen.dns.resolver_query import Question
 from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.message import NS, TXT
 from aspen.dns.wire.name import ROOT, name_from_text
 from aspen.errors import ConfigError, NetworkError, RelayError
-from aspen.limits import DHT_LOOKUP_MS, DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
+from aspen.peers.discovery.sources import dht_host, uses_dht
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_connection import UNREACHABLE_HINT, DhtState
 
@@ -136,8 +136,8 @@ def _describe_error(error: Exception) -> str:
 async def check_nat_relay(url: str, config: ClusterBootstrapConfig) -> DoctorFinding:
     """Check that the NAT relay responds and accepts the cluster secret."""
     from aspen.identity import ClusterSecrets
-    from aspen.nat_relay.client import check_access
-    from aspen.nat_relay.core import MAC_CONTEXT, parse_relay_url
+    from aspen.peers.nat_relay.client import check_access
+    from aspen.peers.nat_relay.core import MAC_CONTEXT, parse_relay_url
 
     parsed = parse_relay_url("iroh.relay_url", url)
     http_url = "http" + parsed.websocket.removeprefix("ws")  # ws:// becomes http://, and wss:// https://

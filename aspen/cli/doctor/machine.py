@@ -13,15 +13,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from aspen.base.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
 from aspen.cli.node.installed import Unit, has_failed
 from aspen.cli.ports import check_port, listen_ports
 from aspen.config.cluster import ClusterBootstrapConfig, permission_fix_command
 from aspen.errors import IdentityError
 from aspen.identity import Identity
-from aspen.limits import DISK_UNHEALTHY_PERCENT, DISK_WARN_PERCENT
-from aspen.nameserver.sockets import RESOLVED_STUB_REMEDY, is_resolved_stub_listening
-from aspen.net.local_addresses import has_only_ipv6
+from aspen.peers.local_addresses import has_only_ipv6
+from aspen.transport.sockets import RESOLVED_STUB_REMEDY, is_resolved_stub_listening
 
 _MDNS_GROUP: Final = ("224.0.0.251", 5353)  # RFC 6762 §3
 _DNS_SOCKET: Final = "aspen-dns.socket"

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import IO, TYPE_CHECKING, Annotated, Any, Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.decoding import decode_text
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (

@@ -22,7 +22,7 @@ from itertools import chain
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.decoding import TextDecoder
 from aspen.cli.common import warn
 from aspen.cli.kv.formats import decode_base64, encode_text, json_to_bytes

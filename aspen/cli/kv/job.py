@@ -20,7 +20,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, Self
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv import watchdog
 from aspen.cli.kv.terminal import open_terminal, suspend_own_group

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.cli.common import Nodes, warn
 from aspen.cli.failures import Exit, ExitCodeError

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.memory_file import memory_file
 from aspen.cli.common import json_text, warn
 from aspen.cli.failures import ExitCodeError

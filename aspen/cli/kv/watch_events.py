@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.common import Nodes, warn
 from aspen.client import Change, Client, NodeClient
 from aspen.client.follow import Batch, WatchReader

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.cli.ports import bind_error
 from aspen.config import ClusterBootstrapConfig, is_address, is_loopback

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from aspen.base.files import read_text
+from aspen.base.limits import CONFIG_FILE_BYTES
 from aspen.errors import AspenError
-from aspen.limits import CONFIG_FILE_BYTES
 
 
 class EnvironmentFile:

@@ -13,7 +13,7 @@ import ctypes
 import gc
 import time
 
-from aspen import limits
+from aspen.base import limits
 
 
 def tune_garbage_collector() -> None:

@@ -17,10 +17,10 @@ from typing import Any, Final, NamedTuple
 
 from aspen.base import systemd
 from aspen.base.files import describe_os_error, read_text
+from aspen.base.limits import CONFIG_FILE_BYTES
 from aspen.cli.command import build_command
 from aspen.cli.node.environment_file import parse_environment_file
 from aspen.errors import AspenError
-from aspen.limits import CONFIG_FILE_BYTES
 
 _ROOT_UID: Final = 0
 _SYSTEMCTL_TIMEOUT_S: Final = 10

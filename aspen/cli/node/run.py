@@ -19,6 +19,7 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
+from aspen.base.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
 from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.durations import duration
@@ -33,7 +34,6 @@ from aspen.errors import (
     StorageSetBack,
     StoreDamaged,
 )
-from aspen.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Event, Future
@@ -207,11 +207,12 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
     log level to `warning`.
     """
     from aspen.base.files import directory_contents
+    from aspen.base.telemetry import logs
     from aspen.cli.node.environment_file import EnvironmentFile
+    from aspen.config.log_secrets import register_configured_secrets
     from aspen.config.security import apply_security_defaults, security_report
     from aspen.config.shared import with_received
     from aspen.config.sources import NODE_DEFAULTS, load_config
-    from aspen.telemetry import logs
 
     defaults: dict[str, Any] = dict(NODE_DEFAULTS)
     if show_joining:
@@ -219,7 +220,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     def load() -> LoadedConfig:
         loaded = load_config(config_file=config_file, environment=os.environ, flags=flags, defaults=defaults)
-        logs.register_configured_secrets(loaded.config)
+        register_configured_secrets(loaded.config)
         return loaded
 
     environment_file = None if config_file is None else EnvironmentFile(config_file, os.environ)
@@ -252,7 +253,7 @@ def run_node(config_file: Path | None, flags: dict[str, Any], *, show_joining: b
 
     from aspen.base.internal_errors import is_internal, record_unhandled
     from aspen.base.systemd import ActivatedSockets
-    from aspen.telemetry.descriptors import raise_file_limit
+    from aspen.base.telemetry.descriptors import raise_file_limit
 
     raise_file_limit()
     try:
@@ -375,6 +376,8 @@ async def _run_until_stopped(
 
     import structlog
 
+    from aspen.base.telemetry.logs import set_node_id
+
     # Import the rest of the node first, because `tune_garbage_collector` freezes only existing objects.
     from aspen.cli.node.garbage import collect_garbage_periodically, tune_garbage_collector
     from aspen.cli.node.service import exit_deadline, report_to_manager, wait_until_removed
@@ -382,7 +385,6 @@ async def _run_until_stopped(
     from aspen.cluster.store_check import record_crashes
     from aspen.node.bootstrap import log_report, should_rejoin
     from aspen.node.node import start_node
-    from aspen.telemetry.logs import set_node_id
 
     log = structlog.get_logger("aspen.cli")
     tune_garbage_collector()

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.systemd import ServiceManager
 from aspen.cli.node.timeout_extension import extend_timeout
 from aspen.cli.node.watchdog import StallDetector

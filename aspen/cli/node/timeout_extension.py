@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.systemd import ServiceManager
 
 

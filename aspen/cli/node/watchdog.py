@@ -16,7 +16,7 @@ import socket
 from contextlib import ExitStack, suppress
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.message import SOA, build_query
 from aspen.identity import Address
 from aspen.node import Node

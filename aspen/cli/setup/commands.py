@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.command import option
 from aspen.cli.common import Output, read_stdin
 from aspen.errors import AspenError, InputError
@@ -71,12 +71,12 @@ def setup(
 
     import asyncio
 
+    from aspen.base.telemetry import logs
     from aspen.cli.setup import steps, summary
     from aspen.cli.setup.machine import Machine
     from aspen.cli.setup.plan import make_plan, parse_setup_ticket
     from aspen.cli.setup.questions import Questions
     from aspen.config import LogFormat, LogLevel
-    from aspen.telemetry import logs
 
     logs.configure(LogFormat.CONSOLE, LogLevel.ERROR)
     ticket_text = read_stdin(limits.TICKET_CHARS) if join == "-" else join

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import create_file, sync_directory
 from aspen.base.files import read_text as read_saved_text
 from aspen.cli.doctor.machine import lock_holder
@@ -23,7 +23,7 @@ from aspen.cli.setup.files import with_variables
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
 from aspen.errors import AspenError
-from aspen.tls.certificates import SelfSigned
+from aspen.transport.tls.certificates import SelfSigned
 
 SERVICE: Final = "aspen.service"
 BACKUP_TIMER: Final = "aspen-backup.timer"

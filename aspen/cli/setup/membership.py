@@ -23,14 +23,14 @@ from aspen.cli.setup.verification import wait_for_member
 from aspen.client import NodeClient
 from aspen.cluster.early_start import EarlyStart
 from aspen.config import ClusterBootstrapConfig, format_address
-from aspen.discovery.core.join import SignedTicket
 from aspen.errors import AspenError, JoinError
 from aspen.node.bootstrap import find_cluster, log_report, record_admission
 from aspen.node.identity import load_node_identity
 from aspen.node.join import Report
 from aspen.node.joining_http import JoiningHttp
 from aspen.node.node import start_node
-from aspen.raft.node.storage import RaftStorage
+from aspen.peers.discovery.core.join import SignedTicket
+from aspen.raft.shell.storage import RaftStorage
 
 _RRL_RATE: Final = 200
 """Resolvers cache, so they stay far below this many similar responses per second."""

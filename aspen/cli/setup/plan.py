@@ -19,10 +19,10 @@ from aspen.cluster.offline import existing_data
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.joined import read_joined
 from aspen.config.listen_addresses import split_entries
-from aspen.discovery.core.join import SETUP_PREFIX, SignedTicket, Ticket, parse_ticket
 from aspen.errors import AspenError, ConfigError, InputError, TicketError
 from aspen.identity import verify
 from aspen.node.join import gossip_topics
+from aspen.peers.discovery.core.join import SETUP_PREFIX, SignedTicket, Ticket, parse_ticket
 from aspen.state.store.environment import current_folder
 
 _NEW_TICKET: Final = "run `aspen cluster ticket --setup` on a member"

@@ -15,9 +15,9 @@ import typer
 from aspen.cli.setup.files import Addresses
 from aspen.config import is_address
 from aspen.config.sections import DnsServerConfig
-from aspen.discovery.core.join import Ticket
 from aspen.errors import InputError
-from aspen.net.local_addresses import is_local_address, machine_address, own_addresses
+from aspen.peers.discovery.core.join import Ticket
+from aspen.peers.local_addresses import is_local_address, machine_address, own_addresses
 
 _NO_ADDRESS: Final = "none"
 _LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")

@@ -14,7 +14,7 @@ import dns.message
 import dns.name
 import dns.rdatatype
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.cli.common import warn
 from aspen.cli.ports import ListenPort, check_port

@@ -17,14 +17,14 @@ from aspen.cli.setup.machine import Machine
 from aspen.cli.setup.questions import Questions
 from aspen.cluster import offline
 from aspen.cluster.live_config import SHARED_VALUES
+from aspen.cluster.notifications.destinations import DESTINATIONS
 from aspen.errors import AspenError, BackupError, CertificateError, InputError
 from aspen.identity import ClusterSecrets
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.node.identity import IDENTITY_FILE
-from aspen.notifications.destinations import DESTINATIONS
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.store.backup_format import Decoder
 from aspen.state.zones.apply import SEALED_RINGS
-from aspen.tls.certificates import CERTIFICATE
+from aspen.transport.tls.certificates import CERTIFICATE
 
 _FIRST_NODE_ID: Final = 1
 

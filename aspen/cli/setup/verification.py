@@ -12,7 +12,7 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.setup.machine import SEE_LOG
 from aspen.client import NodeClient
 from aspen.client.responses import ClusterStatus

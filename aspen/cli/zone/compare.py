@@ -35,7 +35,7 @@ def compare(
 
     from aspen.dns.answer.transfer import may_be_newer
     from aspen.migrate import compare_zone
-    from aspen.migrate.key_files import read_tsig_key
+    from aspen.tools.migrate.key_files import read_tsig_key
 
     key = None if key_file is None else read_tsig_key(key_file)
     comparison = nodes.call_async(lambda client: compare_zone(client, name, server, key=key))

@@ -13,7 +13,7 @@ from functools import cache
 from threading import Event, Lock, Thread
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.common import Advance, Nodes, progress
 from aspen.errors import ClientError
 

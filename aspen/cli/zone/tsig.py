@@ -11,11 +11,11 @@ import re
 import sys
 from typing import Annotated, Final, Literal
 
+from aspen.base.limits import TSIG_FILE_BYTES
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, WritingNodes, read_stdin
 from aspen.cli.names import rule_argument
 from aspen.errors import ConfigError, InputError
-from aspen.limits import TSIG_FILE_BYTES
 
 app = Group("Manage TSIG keys for transfers, updates and NOTIFY.")
 

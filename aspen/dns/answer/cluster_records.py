@@ -27,6 +27,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from aspen.base.limits import DNS_MEMBERS_TTL_S, DNS_READY_TTL_S
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
@@ -35,7 +36,6 @@ from aspen.dns.wire.message import AAAA, CNAME, NS, SRV, TXT, A
 from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, relative_to
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import WILDCARD, MemoryZone, Node, ZoneReader, make_rrset
-from aspen.limits import DNS_MEMBERS_TTL_S, DNS_READY_TTL_S
 
 _Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 

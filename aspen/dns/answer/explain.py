@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import (

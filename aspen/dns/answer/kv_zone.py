@@ -13,12 +13,12 @@ from __future__ import annotations
 from copy import copy
 from typing import Final, Protocol
 
+from aspen.base.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, KV_KEY_BYTES
 from aspen.dns.wire.message import NS, SOA, TXT
 from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader
-from aspen.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, KV_KEY_BYTES
 
 _KV: Final = b"\x02kv"
 

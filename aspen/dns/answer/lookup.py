@@ -21,6 +21,13 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.limits import (
+    DNS_CNAME_CHAIN,
+    DNS_NAME_BYTES,
+    DNS_TCP_MESSAGE_BYTES,
+    DNS_UDP_EDNS_BYTES,
+    SERVICE_SIGNED_ADDITIONAL,
+)
 from aspen.base.native import mypyc_attr
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource
@@ -75,13 +82,6 @@ from aspen.dns.zones.zone import (
     negative_ttl,
 )
 from aspen.errors import IdentityError
-from aspen.limits import (
-    DNS_CNAME_CHAIN,
-    DNS_NAME_BYTES,
-    DNS_TCP_MESSAGE_BYTES,
-    DNS_UDP_EDNS_BYTES,
-    SERVICE_SIGNED_ADDITIONAL,
-)
 
 __all__ = ["AnswerContext", "DnsSettings", "PacketLocation", "find_in_packet", "locate", "resolve", "search"]
 

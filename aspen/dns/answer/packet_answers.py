@@ -50,17 +50,17 @@ from collections.abc import Container, Iterator, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.base.native import i64, mypyc_attr
-from aspen.dns.wire.message import CLASS_IN, CNAME, NS, read_u16
-from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
-from aspen.dns.wire.rdata import NAME
-from aspen.limits.format import (
+from aspen.base.limits.format import (
     DNS_CNAME_CHAIN,
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,
     DNS_ORIGIN_BYTES,
     DNS_PRECOMPUTED_BYTES,
 )
+from aspen.base.native import i64, mypyc_attr
+from aspen.dns.wire.message import CLASS_IN, CNAME, NS, read_u16
+from aspen.dns.wire.name import HEADER_BYTES, parents, relative_to
+from aspen.dns.wire.rdata import NAME
 
 ANSWER_BLOCK_VERSION: Final = 1
 MARKER_OFFSET: Final = 1

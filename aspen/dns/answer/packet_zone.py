@@ -20,6 +20,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from aspen.base.limits.format import DNS_PRECOMPUTED_BYTES
 from aspen.dns.answer.packet_answers import Names, SplitRRset, add_record, pack_answers, split_rdata
 from aspen.dns.wire.message import (
     CLASS_IN,
@@ -34,7 +35,6 @@ from aspen.dns.wire.name import parents, relative_to
 from aspen.dns.wire.rdata import NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node
-from aspen.limits.format import DNS_PRECOMPUTED_BYTES
 
 ZONE_BLOCK_VERSION: Final = 2
 _RECORD_FIELDS: Final = struct.Struct(">HIB")  # Type, TTL, fragment count.

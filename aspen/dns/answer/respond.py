@@ -21,6 +21,13 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+from aspen.base.limits import (
+    DNS_NAME_BYTES,
+    DNS_TCP_MESSAGE_BYTES,
+    DNS_UDP_EDNS_BYTES,
+    DNS_UDP_LARGE_BYTES,
+    DNS_UDP_PLAIN_BYTES,
+)
 from aspen.base.native import mypyc_attr
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.client_subnet import add_subnet, read_subnet
@@ -96,13 +103,6 @@ from aspen.dns.wire.rdata import COMPRESSIBLE
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, ReplyWriter
 from aspen.dns.zones.zone import Consistency, seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
-from aspen.limits import (
-    DNS_NAME_BYTES,
-    DNS_TCP_MESSAGE_BYTES,
-    DNS_UDP_EDNS_BYTES,
-    DNS_UDP_LARGE_BYTES,
-    DNS_UDP_PLAIN_BYTES,
-)
 
 __all__ = ["AnswerContext", "DnsTransport", "Reply", "answer", "servfail", "size_limit"]
 

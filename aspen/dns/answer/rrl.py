@@ -17,6 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from aspen.base.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 from aspen.base.networks import Networks
 from aspen.dns.answer.settings import RrlSettings
 from aspen.dns.wire.message import (
@@ -30,7 +31,6 @@ from aspen.dns.wire.message import (
     RCODE_OFFSET,
 )
 from aspen.dns.wire.name import HEADER_BYTES
-from aspen.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 
 RRL_STRIDE: Final = 16
 _MIN_SAMPLES: Final = 8  # For a low limit, the stride shrinks so that reaching it takes this many samples.

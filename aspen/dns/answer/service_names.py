@@ -25,12 +25,12 @@ from ipaddress import ip_address
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
+from aspen.base.limits import DNS_LABEL_BYTES, SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
 from aspen.dns.wire.message import AAAA, SRV, A
 from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
-from aspen.limits import DNS_LABEL_BYTES, SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
 from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance, is_label
 
 _SERVICE: Final = b"\x07service"

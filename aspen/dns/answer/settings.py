@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from aspen.base.limits import DNS_NEGATIVE_TTL_S, DNS_STRING_BYTES
 from aspen.base.networks import Networks
 from aspen.dns.answer.inside import Inside
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import ConfigError
-from aspen.limits import DNS_NEGATIVE_TTL_S, DNS_STRING_BYTES
 
 
 class CookiePolicy(StrEnum):
@@ -74,7 +74,7 @@ class DnsSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     forward_for: tuple[str, ...] = ()
     """The networks whose queries for other names go to a resolver (see `aspen.nameserver.upstream`)."""
     proxy_from: tuple[str, ...] = ()
-    """The networks of the load balancers that send a PROXY header (see `aspen.tcp.proxies`)."""
+    """The networks of the load balancers that send a PROXY header (see `aspen.transport.tcp.proxies`)."""
     subnet_from: tuple[str, ...] = ()
     """The networks of the resolvers whose EDNS Client Subnet option selects the view."""
     cookies: CookiePolicy = CookiePolicy.ON

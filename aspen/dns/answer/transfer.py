@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final, Protocol
 
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.dnssec.records import RRSIG, original_ttl
 from aspen.dns.wire.message import (
@@ -34,7 +35,6 @@ from aspen.dns.wire.writer import ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
 from aspen.errors import DnsWireError, invariant
-from aspen.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 
 _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31

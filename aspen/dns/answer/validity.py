@@ -6,9 +6,9 @@ from enum import Enum
 from functools import lru_cache
 from typing import Final
 
+from aspen.base.limits import ZONE_ACLS_CACHED
 from aspen.base.native import mypyc_attr
 from aspen.base.networks import Networks
-from aspen.limits import ZONE_ACLS_CACHED
 
 FOREVER_S: Final = 1 << 60
 _intersection: Final = lru_cache(ZONE_ACLS_CACHED)(Networks.intersection)

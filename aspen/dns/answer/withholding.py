@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from aspen.base.limits import DNS_CNAME_CHAIN
 from aspen.dns.answer.layers import ServedZone
 from aspen.dns.answer.lookup import AnswerContext, Resolution, get_parent_name, locate, resolve
 from aspen.dns.dnssec.records import RRSIG
@@ -25,7 +26,6 @@ from aspen.dns.wire.writer import Records
 from aspen.dns.zones.audience import may_query
 from aspen.dns.zones.zone import WILDCARD, AliasRecord, ZoneReader
 from aspen.errors import NetworkError
-from aspen.limits import DNS_CNAME_CHAIN
 
 _VOLATILE_TYPES: Final = frozenset({A, AAAA, SRV})
 

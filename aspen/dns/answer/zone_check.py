@@ -17,6 +17,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from aspen.base.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 from aspen.dns.answer.lookup import Verdict, get_parent_name, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import check_soa_expire
@@ -39,7 +40,6 @@ from aspen.dns.zones.entry_checks import (
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import Message, ZoneRuleError
-from aspen.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
 
 Level = Literal["problem", "warning"]
 

@@ -12,13 +12,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from aspen.base.limits import DNS_CHANGE_RING_SIZE
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.dns.answer.kv_zone import KvSource
 from aspen.dns.answer.origin import Origin
 from aspen.dns.answer.service_names import Instances, Registry
 from aspen.dns.answer.views import ViewSource
 from aspen.dns.zones.zone import Zones
-from aspen.limits import DNS_CHANGE_RING_SIZE
 
 KEY_PREFIX_BYTES: Final = 8
 """A changed packet is reported by this many leading bytes of its public key."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from array import array
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.native import i64
 from aspen.base.networks import Networks
 from aspen.dns.cache.dependencies import Dependency

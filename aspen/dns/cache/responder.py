@@ -11,7 +11,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.native import i64
 from aspen.dns.answer.client_subnet import SUBNET_OPTION, add_subnet, parse_subnet
 from aspen.dns.answer.lookup import AnswerContext

@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
+from aspen.base.limits import DNSSEC_HASHES
 from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import ancestor_offsets, label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
-from aspen.limits import DNSSEC_HASHES
 
 Link = tuple[bytes, Node]
 """One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
-from aspen.limits import DNSSEC_RSA_KEYS
+from aspen.base.limits import DNSSEC_RSA_KEYS
 
 RSASHA256: Final = 8
 RSASHA512: Final = 10

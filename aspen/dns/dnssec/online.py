@@ -18,14 +18,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from aspen.dns.dnssec.records import NSEC, RRSIG, nsec_rdata, rrsig_fields, signed_data
-from aspen.dns.wire.message import AAAA, CNAME, DNAME, NS, NXNAME, TXT, A
-from aspen.dns.wire.name import relative_to
-from aspen.dns.wire.rrset import RRset
-from aspen.dns.wire.writer import Records, to_records
-from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
-from aspen.errors import CannotSign
-from aspen.limits import (
+from aspen.base.limits import (
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,
     DNSSEC_INCEPTION_S,
@@ -35,6 +28,13 @@ from aspen.limits import (
     DNSSEC_ONLINE_S,
     DNSSEC_ONLINE_STEP_S,
 )
+from aspen.dns.dnssec.records import NSEC, RRSIG, nsec_rdata, rrsig_fields, signed_data
+from aspen.dns.wire.message import AAAA, CNAME, DNAME, NS, NXNAME, TXT, A
+from aspen.dns.wire.name import relative_to
+from aspen.dns.wire.rrset import RRset
+from aspen.dns.wire.writer import Records, to_records
+from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
+from aspen.errors import CannotSign
 
 if TYPE_CHECKING:  # Processes without signed origins shouldn't pay for this import.
     from aspen.dns.dnssec.rollover import ZoneKeys

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from aspen.base.limits import TTL_MAX_S
 from aspen.dns.dnssec.denial import Link, get_denial_builder
 from aspen.dns.dnssec.records import RRSIG, seconds_left
 from aspen.dns.wire.message import DS, NS, SOA
 from aspen.dns.wire.writer import Records, to_records
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
-from aspen.limits import TTL_MAX_S
 
 
 class Proofs:

@@ -41,7 +41,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.keys import ECDSAP256SHA256, Role, StoredKey, ZoneKey, as_zsk, build_ds, ds_matches_key
 from aspen.dns.dnssec.parent_problems import FOREIGN_DS, NO_DS, OBSOLETE_DS
 from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered

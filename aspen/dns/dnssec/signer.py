@@ -16,7 +16,7 @@ from shlex import quote
 from typing import Final
 from zlib import crc32
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.chains import NameEntry, denial_chain
 from aspen.dns.dnssec.keys import ZoneKey

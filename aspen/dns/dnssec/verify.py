@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
+from aspen.base.limits import DNSSEC_ITERATIONS
 from aspen.dns.dnssec import records
 from aspen.dns.dnssec.denial import next_name
 from aspen.dns.dnssec.keys import (
@@ -50,7 +51,6 @@ from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import ancestor_offsets, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, SignedZone
-from aspen.limits import DNSSEC_ITERATIONS
 
 Verify = Callable[[bytes, bytes], None]
 """Takes a signature and the signed data, and raises `InvalidSignature` if they don't match."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.decoding import NotText, decode_text
 from aspen.dns.formats.pasted_text import check_quotes
 from aspen.dns.formats.rows import Format, Notice, Row

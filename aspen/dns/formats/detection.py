@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from aspen.base.decoding import NotText, TextDecoder
+from aspen.base.limits import FORMAT_DETECTION_BYTES, ZONE_TTL_DEFAULT_S
 from aspen.dns.formats import hosts, route53_json, table, tinydns
 from aspen.dns.formats.rows import Format, Item
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.name import ROOT
 from aspen.errors import MasterFileError, Message
-from aspen.limits import FORMAT_DETECTION_BYTES, ZONE_TTL_DEFAULT_S
 
 _ZONE_FILE_START: Final = re.compile(rb"(?:\s*+;.*+)*+\s*+(?:\$[A-Z]|[\w@.-]++[ \t][\w \t]*\bSOA\s)")
 _DIRECTIVE: Final = re.compile(r"^\$(?:ORIGIN|TTL|GENERATE|INCLUDE)", re.IGNORECASE | re.MULTILINE)

@@ -10,9 +10,9 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from aspen.base.limits import ZONE_FILE_GENERATED_RECORDS
 from aspen.dns.text.tokens import is_quoted
 from aspen.errors import InputError
-from aspen.limits import ZONE_FILE_GENERATED_RECORDS
 
 _GENERATE_RANGE: Final = re.compile(r"(\d{1,9})-(\d{1,9})(?:/(\d{1,9}))?", re.ASCII)
 """Matches `start-stop` or `start-stop/step`."""

@@ -12,9 +12,9 @@ from typing import Annotated, Final
 
 import msgspec
 
+from aspen.base.limits import CONVERTED_JSON_VALUES, TTL_MAX_S, ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats.rows import Item, Notice, Row, absolute
 from aspen.errors import InputError, MasterFileError
-from aspen.limits import CONVERTED_JSON_VALUES, TTL_MAX_S, ZONE_FILE_ENTRY_BYTES
 
 _OWN_KEY: Final = re.compile(r'"(?:ResourceRecordSets?|ResourceRecords|AliasTarget)"\s*:')
 _ESCAPE: Final = re.compile(r"\\(?:([0-3][0-7]{2})|.)")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from aspen.base.limits import ZONE_FILE_ENTRY_BYTES
 from aspen.errors import MasterFileError
-from aspen.limits import ZONE_FILE_ENTRY_BYTES
 
 
 class Row(NamedTuple):

@@ -8,12 +8,12 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from aspen.base.limits import TABLE_HEADER_BYTES, TABLE_HEADER_LINES, ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats import cloudflare, hosts
 from aspen.dns.formats.rows import Item, Notice, Row, absolute, address_type, numbered_lines
 from aspen.dns.text.reverse import is_reverse
 from aspen.dns.text.tokens import parse_ttl
 from aspen.errors import InputError, MasterFileError
-from aspen.limits import TABLE_HEADER_BYTES, TABLE_HEADER_LINES, ZONE_FILE_ENTRY_BYTES
 
 _DELIMITERS: Final = ",;\t|"
 _HEADINGS: Final = {

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from aspen.base.decoding import NotText, TextDecoder
+from aspen.base.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats.dialects import Dialects
 from aspen.dns.formats.generate import expand_generate
 from aspen.dns.text.lenient import ROUTE_53_STAR
@@ -46,7 +47,6 @@ from aspen.dns.zones.zone_file import (
     ZoneFileRecord,
 )
 from aspen.errors import InputError, MasterFileError, Message, ZoneRuleError
-from aspen.limits import ALIAS_TTL_S, ZONE_FILE_ENTRY_BYTES
 
 _NOT_UTF8: Final = re.compile(r"[\udc80-\udcff]")
 """Matches what the decoder makes of a byte that isn't valid UTF-8."""

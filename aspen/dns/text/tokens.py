@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from aspen.base.limits import DNS_NAME_BYTES, DNS_STRING_BYTES
 from aspen.dns.wire.name import escapes, name_from_text
 from aspen.errors import DnsWireError, InputError
-from aspen.limits import DNS_NAME_BYTES, DNS_STRING_BYTES
 
 _QUOTED: Final = r'"[^"\\]*(?:\\.[^"\\]*)*"'
 WORD: Final = re.compile(

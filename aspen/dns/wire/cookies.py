@@ -23,6 +23,12 @@ from typing import Final
 
 from nacl._sodium import ffi, lib
 
+from aspen.base.limits import (
+    DNS_COOKIE_CACHE_ENTRIES,
+    DNS_COOKIE_FUTURE_S,
+    DNS_COOKIE_LIFE_S,
+    DNS_COOKIE_RENEW_S,
+)
 from aspen.base.native import mypyc_attr
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.message import (
@@ -52,7 +58,6 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_COOKIE_CACHE_ENTRIES, DNS_COOKIE_FUTURE_S, DNS_COOKIE_LIFE_S, DNS_COOKIE_RENEW_S
 
 COOKIE_OPTION: Final = 10
 CLIENT_BYTES: Final = 8

@@ -16,11 +16,11 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from aspen.base.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
 from aspen.base.native import i64, mypyc_attr
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS, read_name, skip_name
 from aspen.dns.wire.rdata import decompress_rdata, read_rdata
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_QUERY_BYTES, DNS_UDP_EDNS_BYTES
 
 # Offsets in the message header. All four counts are 16-bit big-endian integers.
 ID_BYTES: Final = 2

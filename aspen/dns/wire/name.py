@@ -14,9 +14,9 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from aspen.base.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTERS
 from aspen.base.native import i64
 from aspen.errors import DnsWireError
-from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNS_NAME_POINTERS
 
 ROOT: Final = b"\x00"
 HEADER_BYTES: Final = 12

@@ -11,10 +11,10 @@ import struct
 from typing import Final, NamedTuple
 
 from aspen.base.addresses import split_host_port
+from aspen.base.limits import DNS_UDP_PLAIN_BYTES
 from aspen.dns.wire.message import CLASS_IN, FLAG_AA, SOA
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import ConfigError
-from aspen.limits import DNS_UDP_PLAIN_BYTES
 
 OPCODE: Final = 4 << 3
 """The NOTIFY opcode, shifted to its position in the first flags byte."""

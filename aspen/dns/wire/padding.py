@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from aspen.base.limits import DNS_PADDING_BLOCK_BYTES, DNS_TCP_MESSAGE_BYTES
 from aspen.dns.wire.message import OPT_FIXED_BYTES, add_option, find_opt, option, read_options
-from aspen.limits import DNS_PADDING_BLOCK_BYTES, DNS_TCP_MESSAGE_BYTES
 
 # EDNS option codes.
 PADDING: Final = 12

@@ -16,9 +16,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from aspen.base.limits import DNS_STRING_BYTES
 from aspen.dns.wire.name import read_name
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_STRING_BYTES
 
 # Field kinds. A positive number denotes a field of that many bytes.
 NAME: Final = -1  # A name that may be compressed.

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from aspen.base.limits import DNS_UPSTREAM_RECORDS
 from aspen.dns.wire.message import (
     ANY,
     CLASS_IN,
@@ -45,7 +46,6 @@ from aspen.dns.wire.name import HEADER_BYTES, read_name, relative_to
 from aspen.dns.wire.rdata import decompress_rdata
 from aspen.dns.wire.writer import Records, ReplyWriter
 from aspen.errors import DnsWireError
-from aspen.limits import DNS_UPSTREAM_RECORDS
 
 _RRSIG: Final = 46
 _DENIAL_TYPES: Final = frozenset({47, 50})  # NSEC and NSEC3.

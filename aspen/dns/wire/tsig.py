@@ -19,6 +19,7 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
+from aspen.base.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
 from aspen.dns.wire.message import (
     ARCOUNT_OFFSET,
     CLASS_ANY,
@@ -31,7 +32,6 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.errors import DnsWireError
-from aspen.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
 
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _TIMERS: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.

@@ -11,12 +11,12 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from aspen.base.limits import DNS_NAME_BYTES
 from aspen.dns.wire.message import CLASS_IN, CNAME, NS, PTR, QUESTION_FIXED_BYTES, RDLENGTH_BYTES
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS
 from aspen.dns.wire.question_name import QuestionName
 from aspen.dns.wire.rdata import COMPRESSIBLE, NAME, PLAIN_NAME, read_rdata
 from aspen.dns.wire.rrset import RRset
-from aspen.limits import DNS_NAME_BYTES
 
 _FIXED: Final = struct.Struct(">HHI")  # Type, class, TTL.
 _POINTER_FLAGS: Final = 0xC000

@@ -21,12 +21,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.base.limits import ZONE_ACLS_CACHED
 from aspen.base.networks import ALL_NETWORKS, Networks, has_only_negations, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
-from aspen.limits import ZONE_ACLS_CACHED
 
 OPEN_UPDATES: Final = "open-updates"
 ADDRESS_OR_KEY: Final = "address-or-key"

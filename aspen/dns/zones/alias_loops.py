@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.zones.zone import AliasRecord
 from aspen.errors import InputError
 

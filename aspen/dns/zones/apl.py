@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from aspen.base.limits import ZONE_SETTING_ENTRIES
 from aspen.base.networks import NEGATION, NO_CLIENT, Networks, is_negated
 from aspen.errors import InputError
-from aspen.limits import ZONE_SETTING_ENTRIES
 
 APL: Final = 42
 _ITEM_HEADER: Final = struct.Struct("!HBB")

@@ -16,13 +16,13 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from aspen.base.limits import CATALOG_MEMBERS, CATALOG_RECORDS
 from aspen.base.networks import NO_CLIENT
 from aspen.dns.wire.message import PTR, TXT
 from aspen.dns.wire.name import name_to_text, split_labels
 from aspen.dns.zones.apl import APL, query_acl_from_apl
 from aspen.dns.zones.zone import Node
 from aspen.errors import InputError, ZoneError
-from aspen.limits import CATALOG_MEMBERS, CATALOG_RECORDS
 
 _SUPPORTED_VERSION: Final = b"\x012"  # The TXT data "2".
 _ALL_MEMBERS: Final = b""

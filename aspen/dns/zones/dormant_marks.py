@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import apex_from_text

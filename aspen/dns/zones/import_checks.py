@@ -8,6 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from aspen.base.limits import (
+    DNS_LABEL_BYTES,
+    DNS_NAME_BYTES,
+    DNSSEC_PREVIOUS_KEYS,
+    TTL_MAX_S,
+    ZONE_FILE_ERRORS,
+    ZONE_FILE_WARNINGS,
+)
 from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, PTR, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
@@ -17,14 +25,6 @@ from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, Message, ZoneError, ZoneRuleError, with_advice
-from aspen.limits import (
-    DNS_LABEL_BYTES,
-    DNS_NAME_BYTES,
-    DNSSEC_PREVIOUS_KEYS,
-    TTL_MAX_S,
-    ZONE_FILE_ERRORS,
-    ZONE_FILE_WARNINGS,
-)
 
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""

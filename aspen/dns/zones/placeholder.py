@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from aspen.base.limits import ALIAS_TTL_S
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
-from aspen.limits import ALIAS_TTL_S
 
 HINFO: Final = 13
 PLACEHOLDER: Final = b"\x0cno addresses\x00"

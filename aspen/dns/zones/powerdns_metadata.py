@@ -17,13 +17,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.base.limits import ZONE_SETTING_CHARS, ZONE_SETTING_ENTRIES
 from aspen.base.networks import Networks, exclusions_error
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
-from aspen.limits import ZONE_SETTING_CHARS, ZONE_SETTING_ENTRIES
 
 Metadata = Mapping[str, Sequence[str]]
 """The values of each kind of metadata."""

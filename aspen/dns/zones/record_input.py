@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from aspen.base.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 from aspen.base.networks import exclusions_error
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import parse_name, strip_origin_label
@@ -26,7 +27,6 @@ from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.dns.zones.variant_name import ZoneName, check_view_name, split_view
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, Message, ZoneError, ZoneRuleError
-from aspen.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S, ZONE_BATCH_RECORDS
 
 SYNTAX: Final = "syntax"
 """The name of the rule for records that can't be parsed."""

@@ -19,12 +19,18 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from aspen.base.limits.format import (
+    DNS_LABEL_BYTES,
+    DNS_NAME_BYTES,
+    TTL_MAX_S,
+    ZONE_NAME_BYTES,
+    ZONE_RRSET_BYTES,
+)
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, is_data_type
 from aspen.dns.wire.name import name_to_text, relative_to, split_labels
 from aspen.dns.wire.rdata import decompress_rdata
 from aspen.dns.zones.zone import Node
 from aspen.errors import DnsWireError, ZoneRuleError
-from aspen.limits.format import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_NAME_BYTES, ZONE_RRSET_BYTES
 
 _ALLOWED_WITH_CNAME: Final = frozenset({CNAME, 25, 46, 47})  # KEY, RRSIG, NSEC (RFC 2181 §10.1, RFC 4034)
 _SINGLETON_TYPES: Final = [(CNAME, "CNAME"), (SOA, "SOA"), (DNAME, "DNAME")]

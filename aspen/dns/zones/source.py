@@ -12,6 +12,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
+from aspen.base.limits import TTL_MAX_S
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import split_words
 from aspen.dns.wire.message import ALIAS, CNAME, NS, SOA
@@ -32,7 +33,6 @@ from aspen.dns.zones.rules import check_node
 from aspen.dns.zones.variants import ABSENT, hidden_types, is_valid_mark, with_marks
 from aspen.dns.zones.zone import Node, make_rrset
 from aspen.errors import ZoneRuleError
-from aspen.limits import TTL_MAX_S
 
 _APEX_KEY_TYPES: Final = frozenset(map(type_number, ("DNSKEY", "CDS", "CDNSKEY")))
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from aspen.base.limits.format import DNS_LABEL_BYTES
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import InputError
-from aspen.limits.format import DNS_LABEL_BYTES
 
 _VIEW_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]*")
 _WITH_VIEW: Final = re.compile(r"(?P<name>(?:\\.|[^\\])*?)\.\.(?P<view>[^.\\]+)\.?")

@@ -12,11 +12,11 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import VIEW_KEYS, VIEW_NETWORKS, VIEW_SECONDARIES, VIEWS
 from aspen.base.networks import NEGATION, exclusions_error, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import InputError, ViewError
-from aspen.limits import VIEW_KEYS, VIEW_NETWORKS, VIEW_SECONDARIES, VIEWS
 
 _IPV4_MAPPED_BITS: Final = 96
 _QUOTED_CHARS: Final = 60

@@ -22,14 +22,14 @@ from typing import Final
 import lmdb
 import structlog
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.limits import ADMIN_DENIALS_LOGGED
 from aspen.errors import ConfigError, HttpError, NotReady, StorageError
 from aspen.http.server.exchange import Exchange, Request
 from aspen.http.server.forwarded import find_proxy_header
 from aspen.http.server.operators import UNKNOWN_UID, Operators, connection_uid
 from aspen.http.server.routing import Caller
 from aspen.http.server.sso import SsoHeaders, User
-from aspen.limits import ADMIN_DENIALS_LOGGED
 from aspen.operations import API_KEY, Operation, Permission
 
 log = structlog.get_logger("aspen.http")

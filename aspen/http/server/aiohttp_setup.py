@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from aspen import limits
+from aspen.base import limits
 from aspen.http.server.heads import PARSER_OPTIONS
 
 _SERVER_OPTIONS: Final[Mapping[str, Any]] = {

@@ -25,7 +25,7 @@ from typing import Any, Final, cast
 import structlog
 from aiohttp import web
 
-from aspen import limits as defaults
+from aspen.base import limits as defaults
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.errors import HttpError

@@ -21,7 +21,10 @@ import structlog
 
 from aspen.base.eventual import Eventual, Promise, is_coroutine
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.limits import REQUEST_ID_CHARS, TRACES_BURST, TRACES_PER_S
 from aspen.base.ratelimit import Rate, RateLimiter
+from aspen.base.telemetry.slow_log import SlowLog
+from aspen.base.telemetry.tracing import CURRENT, HEADER, Trace
 from aspen.base.token_secrets import hide_url_tokens
 from aspen.errors import AspenError, HttpError
 from aspen.http.server.admin_access import AdminGuard
@@ -31,11 +34,8 @@ from aspen.http.server.presence import Presence
 from aspen.http.server.reply import Reply, Response, text_reply
 from aspen.http.server.routing import Call, Resource, Router
 from aspen.http.server.service import SERVER_NAME
-from aspen.limits import REQUEST_ID_CHARS, TRACES_BURST, TRACES_PER_S
 from aspen.operations import NO_ADMIN_ROUTES
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
-from aspen.telemetry.slow_log import SlowLog
-from aspen.telemetry.tracing import CURRENT, HEADER, Trace
 
 log = structlog.get_logger("aspen.http")
 
@@ -81,7 +81,8 @@ class Tracing:
     The response carries the client's `X-Request-Id` if that is valid, and otherwise a generated ID.
 
     A request with a client-supplied ID is logged, and the ID is propagated to all members through the Raft
-    log (see `telemetry/tracing.py`). Any client can send an ID, so logging and propagation are rate-limited.
+    log (see `base/telemetry/tracing.py`). Any client can send an ID, so logging and propagation are
+    rate-limited.
     """
 
     def __init__(self, slow: SlowLog) -> None:

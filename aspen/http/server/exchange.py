@@ -1,7 +1,7 @@
 """A request, and the `Exchange` over which it has arrived and will be answered.
 
 Handlers see the same two classes whether the request comes from an HTTP/1.1 connection (`connection.py`),
-from an HTTP/2 stream (`http2.py`) or from a front-end worker (`aspen.front_end.link`).
+from an HTTP/2 stream (`http2.py`) or from a front-end worker (`aspen.pkarr.front_end.link`).
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Any
 
 from multidict import MultiMapping
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.eventual import Eventual
 from aspen.base.linux import TCP_NOTSENT_LOWAT
+from aspen.base.telemetry.tracing import RequestClient
 from aspen.http.server.reply import Reply
 from aspen.http.server.response_budget import Reservation
 from aspen.http.server.service import HttpService, StreamSignal
-from aspen.telemetry.tracing import RequestClient
 
 
 class Request:

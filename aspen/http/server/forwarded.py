@@ -15,9 +15,9 @@ from typing import Any, Final, cast
 
 from multidict import MultiMapping
 
+from aspen.base.limits import RATE_LIMIT_PEERS
 from aspen.base.networks import NO_ADDRESS, Networks, ProxyPeer
 from aspen.http.server.exchange import Request
-from aspen.limits import RATE_LIMIT_PEERS
 
 Address = IPv4Address | IPv6Address
 

@@ -18,8 +18,8 @@ from typing import Any, Final
 from aiohttp.http import HttpProcessingError, HttpRequestParser
 from multidict import MultiMapping
 
-from aspen import limits
-from aspen.limits import HTTP_HEAD_CACHE_SIZE, HTTP_SMALL_HEAD_BYTES
+from aspen.base import limits
+from aspen.base.limits import HTTP_HEAD_CACHE_SIZE, HTTP_SMALL_HEAD_BYTES
 
 PARSER_OPTIONS: Final[Mapping[str, Any]] = {
     "max_line_size": limits.HTTP_HEADER_BYTES,

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import hpack
 
-from aspen import limits
+from aspen.base import limits
 
 Field = tuple[bytes, bytes]
 

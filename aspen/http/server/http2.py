@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import structlog
 
-from aspen import limits as defaults
+from aspen.base import limits as defaults
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.progress_timer import ProgressTimer, watch_reader
 from aspen.http.server.connection import SingleRequestConnection

@@ -23,7 +23,7 @@ from typing import Final
 
 import hpack
 
-from aspen import limits
+from aspen.base import limits
 from aspen.http.server.hpack_cache import Field, HeaderDecoder
 
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

@@ -16,12 +16,12 @@ from typing import Final
 
 from multidict import CIMultiDict, CIMultiDictProxy, MultiMapping
 
+from aspen.base.limits import HTTP_HEAD_CACHE_SIZE, HTTP_HEADERS, HTTP_SMALL_BODY_BYTES, HTTP_SMALL_HEAD_BYTES
 from aspen.base.ratelimit import keep_latest
 from aspen.http.server.exchange import Exchange, Request
 from aspen.http.server.heads import SMALL_METHODS, SMALL_TARGET, suit_small_request
 from aspen.http.server.hpack_cache import Field
 from aspen.http.server.reply import Reply
-from aspen.limits import HTTP_HEAD_CACHE_SIZE, HTTP_HEADERS, HTTP_SMALL_BODY_BYTES, HTTP_SMALL_HEAD_BYTES
 
 _TOKEN: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")  # RFC 9110 §5.6.2
 _HEADER_NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")  # a lower-case token

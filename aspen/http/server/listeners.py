@@ -24,7 +24,9 @@ import msgspec
 import structlog
 
 from aspen import __version__
+from aspen.base.limits import HTTP_CONNECTIONS
 from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
+from aspen.base.telemetry.slow_log import SlowLog
 from aspen.errors import BindError, ConfigError
 from aspen.http.server.admin_access import AdminGuard, is_loopback_host
 from aspen.http.server.connection import HttpConnection
@@ -42,14 +44,12 @@ from aspen.http.server.service import (
     create_pool,
 )
 from aspen.identity import format_address
-from aspen.limits import HTTP_CONNECTIONS
-from aspen.nameserver.sockets import bind_each, bind_tcp
 from aspen.operations import JSON, Operation, Permission
-from aspen.tcp.acceptor import Acceptor
-from aspen.tcp.pool import ConnectionPool
-from aspen.tcp.proxies import Proxies
-from aspen.telemetry.slow_log import SlowLog
-from aspen.tls.listener import ChallengeContext, SelectContext, TlsListener
+from aspen.transport.sockets import bind_each, bind_tcp
+from aspen.transport.tcp.acceptor import Acceptor
+from aspen.transport.tcp.pool import ConnectionPool
+from aspen.transport.tcp.proxies import Proxies
+from aspen.transport.tls.listener import ChallengeContext, SelectContext, TlsListener
 
 log = structlog.get_logger("aspen.http")
 

@@ -15,9 +15,9 @@ import asyncio
 import socket
 from typing import Final
 
+from aspen.base.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 from aspen.base.send_queue import TcpInfo, tcp_info
 from aspen.http.server.exchange import Exchange
-from aspen.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""

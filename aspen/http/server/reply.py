@@ -10,7 +10,7 @@ from wsgiref.handlers import format_date_time
 
 from aiohttp import web
 
-from aspen.limits import HTTP_HEAD_CACHE_SIZE
+from aspen.base.limits import HTTP_HEAD_CACHE_SIZE
 from aspen.operations import OCTETS
 
 _CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")  # RFC 9110 §5.5 allows a tab in a value

@@ -16,9 +16,9 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from aspen.base.eventual import Eventual
+from aspen.base.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
 from aspen.errors import HttpError
 from aspen.http.server.exchange import Exchange, Request
-from aspen.limits import HTTP_BODY_BYTES_PER_S, HTTP_QUERY_PARAMETERS
 from aspen.operations import NUMBER_MAX, UNKNOWN_PARAMETER, Parameter
 from aspen.state.ports import Proposer
 

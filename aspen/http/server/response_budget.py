@@ -26,7 +26,7 @@ from typing import Protocol
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import HttpError
 
 log = structlog.get_logger("aspen.http")

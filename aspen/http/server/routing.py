@@ -20,7 +20,9 @@ from structlog.contextvars import bound_contextvars
 
 from aspen.base.eventual import Eventual, resolve, then
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import RESPONSE_SMALL_BYTES
 from aspen.base.ratelimit import rate_limit_key
+from aspen.base.telemetry.tracing import Trace
 from aspen.errors import HttpError, invariant
 from aspen.http.server.errors import json_response
 from aspen.http.server.exchange import Request
@@ -36,7 +38,6 @@ from aspen.http.server.request import (
 )
 from aspen.http.server.sso import User
 from aspen.http.submitter import Submitter
-from aspen.limits import RESPONSE_SMALL_BYTES
 from aspen.operations import (
     CONSISTENCY,
     NO_SUCH_ROUTE,
@@ -52,7 +53,6 @@ from aspen.state.audit.actor import acting_as, allow_publishing
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeChannel
-from aspen.telemetry.tracing import Trace
 
 _IDEMPOTENCY_KEY: Final = idempotency.KEY.name
 _IF_UNCHANGED: Final = IF_UNCHANGED.name

@@ -17,13 +17,13 @@ from typing import Any, Final, Protocol, cast
 
 from aiohttp import web
 
-from aspen import limits as defaults
+from aspen.base import limits as defaults
 from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.base.tasks import wait_at_most
 from aspen.http.server.reply import Response
 from aspen.http.server.response_budget import ResponseBudget
-from aspen.tcp.clients import Clients
-from aspen.tcp.pool import ConnectionPool, Evictable
+from aspen.transport.tcp.clients import Clients
+from aspen.transport.tcp.pool import ConnectionPool, Evictable
 
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5

@@ -31,6 +31,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from aspen.base.internal_errors import log_internal_error
+from aspen.base.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.errors import error_response
@@ -40,7 +41,6 @@ from aspen.http.server.routing import Call
 from aspen.http.server.service import StreamSignal
 from aspen.http.server.stall_guard import StallGuard, resumes_after_stall
 from aspen.http.server.streams import streaming
-from aspen.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.operations import EVENT_STREAM
 
 log = structlog.get_logger("aspen.http")

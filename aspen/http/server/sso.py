@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 import structlog
 
+from aspen.base.limits import ADMIN_DENIALS_LOGGED, SSO_GROUPS, SSO_NAME_BYTES
 from aspen.config.forwarding import is_on_this_machine
 from aspen.config.sso import SsoConfig
 from aspen.errors import HttpError
 from aspen.http.server.exchange import Request
 from aspen.http.server.forwarded import parse_address
 from aspen.http.server.operators import UNKNOWN_UID, connection_uid
-from aspen.limits import ADMIN_DENIALS_LOGGED, SSO_GROUPS, SSO_NAME_BYTES
 
 log = structlog.get_logger("aspen.http")
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import NotReady
 from aspen.http.server.routing import Call
 from aspen.operations import END_IF_STALLED

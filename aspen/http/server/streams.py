@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from aspen.base.telemetry.tracing import CURRENT
 from aspen.errors import HttpError
 from aspen.http.server.exchange import Request
 from aspen.http.server.service import StreamSignal
-from aspen.telemetry.tracing import CURRENT
 
 
 @contextmanager

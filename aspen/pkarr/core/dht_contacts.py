@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.identity import Address
 from aspen.pkarr.core.krpc import DhtContact

@@ -30,8 +30,7 @@ from enum import Enum
 from itertools import islice
 from operator import attrgetter
 
-from aspen.identity import Address
-from aspen.limits import (
+from aspen.base.limits import (
     DHT_AWAITED,
     DHT_CLOSEST,
     DHT_CONTACTS_PER_ANSWER,
@@ -39,6 +38,7 @@ from aspen.limits import (
     DHT_LOOKUP_CANDIDATES,
     DHT_LOOKUP_QUERIES,
 )
+from aspen.identity import Address
 from aspen.pkarr.core.krpc import DhtContact, is_public, is_valid
 
 _INVALID_ID_PENALTY = 1 << 160

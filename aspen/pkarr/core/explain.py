@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from aspen.base.limits import PKARR_PACKET_BYTES
 from aspen.base.z32 import decode_key
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import read_record
@@ -16,7 +17,6 @@ from aspen.dns.wire.name import HEADER_BYTES, name_to_text, read_name
 from aspen.dns.wire.rdata import read_rdata
 from aspen.errors import DnsWireError, IdentityError
 from aspen.identity import verify
-from aspen.limits import PKARR_PACKET_BYTES
 from aspen.pkarr.core.packet import MESSAGE_START, SIGNATURE_BYTES, TIMESTAMP_MAX_US, signable
 
 _QUESTION_BYTES: Final = 4

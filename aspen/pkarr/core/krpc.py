@@ -32,9 +32,9 @@ from typing import Final, NamedTuple
 from nacl.bindings import crypto_sign_open
 from nacl.exceptions import BadSignatureError
 
+from aspen.base.limits import DHT_NODES
 from aspen.errors import InputError, PacketError
 from aspen.identity import Address
-from aspen.limits import DHT_NODES
 from aspen.pkarr.core.packet import SIGNATURE_BYTES, SignedPacket
 
 ID_BYTES: Final = 20

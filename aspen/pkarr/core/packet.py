@@ -21,11 +21,11 @@ from typing import Final, Self, final
 from nacl.bindings import crypto_core_ed25519_is_valid_point, crypto_sign_open
 from nacl.exceptions import BadSignatureError
 
+from aspen.base.limits import PKARR_PACKET_BYTES, PKARR_PAYLOAD_BYTES
 from aspen.base.z32 import decode_key, encode_key
 from aspen.dns.wire.message import validate_message
 from aspen.errors import DnsWireError, IdentityError, PacketError
 from aspen.identity import Identity
-from aspen.limits import PKARR_PACKET_BYTES, PKARR_PAYLOAD_BYTES
 
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64

@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Self
 
 from aspen.base.addresses import split_host_port
+from aspen.base.limits import DNS_LABEL_BYTES, PKARR_PACKET_BYTES
 from aspen.base.z32 import encode_key
 from aspen.dns.text import presentation
 from aspen.dns.text.tokens import WORD, is_quoted, parse_name, quote_string
@@ -37,7 +38,6 @@ from aspen.dns.wire.name import ROOT, label_offsets, name_to_text
 from aspen.dns.wire.rdata import NAME, read_rdata
 from aspen.errors import DnsWireError, InputError, PacketError
 from aspen.identity import Address, format_address
-from aspen.limits import DNS_LABEL_BYTES, PKARR_PACKET_BYTES
 from aspen.pkarr.core.packet import SignedPacket
 
 DEFAULT_TTL: Final = 30

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.base.z32 import encode_key
 from aspen.errors import InputError

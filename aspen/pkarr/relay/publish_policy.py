@@ -17,13 +17,13 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
 
+from aspen.base.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.base.networks import Networks
 from aspen.base.ratelimit import ConcurrencyLimiter, Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import HttpError
 from aspen.http.server.exchange import Request
 from aspen.http.server.forwarded import ClientAddressResolver
-from aspen.limits import PKARR_WATCHES_PER_CLIENT, RATE_LIMIT_PEERS
 from aspen.pkarr.relay.capacity import KeyAdmission
 from aspen.state.setting_kinds import TEXT, Description, SettingKind
 from aspen.state.settings import LmdbSettings

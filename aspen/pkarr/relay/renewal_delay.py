@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 
 
 class RenewalDelay:

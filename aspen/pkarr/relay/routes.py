@@ -14,13 +14,16 @@ the DHT is verified but not necessarily replicated, and is marked by the `Aspen-
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
 from typing import Final
 
-from aspen import errors, limits
+from aspen import errors
+from aspen.base import limits
 from aspen.base.eventual import Eventual, then
 from aspen.base.z32 import KEY_CHARS
+from aspen.errors import HttpError
 from aspen.http.server.errors import problem
 from aspen.http.server.exchange import Request
 from aspen.http.server.reply import Reply, http_date
@@ -36,7 +39,6 @@ from aspen.pkarr.dht_network import DhtItem
 from aspen.pkarr.relay.access import RelayAccess, split_path
 from aspen.pkarr.relay.conditions import AnyPacket, etag
 from aspen.pkarr.relay.intake import Intake, PacketNetwork, Put
-from aspen.pkarr.relay.refusals import Refusals
 from aspen.state.packets.overdue import Choice
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
@@ -65,10 +67,10 @@ class Relay:
         packets: LmdbPackets,
         intake: Intake,
         access: RelayAccess,
-        refusals: Refusals,
+        note_refusal: Callable[[Put, str, HttpError], None],
     ) -> None:
         self._access = access
-        self._refusals = refusals
+        self._note_refusal = note_refusal
         self._proposer = proposer
         self._packets = packets
         self._intake = intake
@@ -105,7 +107,7 @@ class Relay:
     def _count_error(self, put: Put, key_untrusted: str, error: Exception) -> None:
         self._intake.count_error(error)
         if isinstance(error, errors.HttpError):
-            self._refusals.note(put, key_untrusted, error)
+            self._note_refusal(put, key_untrusted, error)
 
     def put_and_report(self, call: Call, key_untrusted: str) -> Eventual[Reply]:
         """Handle `PUT /{key}`, and report how many DHT nodes stored the packet, as pkarr's own relay does.

@@ -15,13 +15,13 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
+from aspen.base.limits import PKARR_WATCH_BATCH
 from aspen.base.z32 import encode_key
 from aspen.errors import HttpError
 from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import EventStream, FanOut, encode_event, resume_point
 from aspen.http.server.stall_guard import StallGuard
-from aspen.limits import PKARR_WATCH_BATCH
 from aspen.operations import pkarr
 from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.access import RelayAccess

@@ -27,9 +27,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final, NamedTuple, Protocol
 
+from aspen.base.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS
 from aspen.errors import ControlPlaneError, RaftWireError
 from aspen.identity import Address
-from aspen.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS
 from aspen.raft.core import membership
 from aspen.raft.core.membership import Configuration, ConfigurationRefused
 from aspen.raft.core.messages import (

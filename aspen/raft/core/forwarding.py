@@ -23,7 +23,7 @@ publish its feature level.
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 from aspen.raft.core.log import entries_bytes
 from aspen.raft.core.messages import EntryKind, Message, MessageType
 from aspen.raft.core.ports import REQUEST_ID_BYTES

@@ -18,8 +18,8 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import RAFT_FRAME_BYTES
 from aspen.errors import RaftWireError
-from aspen.limits import RAFT_FRAME_BYTES
 
 LOCAL_APPEND_THREAD: Final = 2**64 - 1
 LOCAL_APPLY_THREAD: Final = 2**64 - 2

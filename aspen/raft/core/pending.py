@@ -18,13 +18,13 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
+from aspen.base.telemetry.histogram import Histogram
+from aspen.base.telemetry.tracing import RequestClient, Trace, WriteTimestamps
 from aspen.errors import NoLeader, OutcomeUnknown, Overloaded, ProposalError
 from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import Waiter, encode_trace_marker
 from aspen.raft.core.roster import decode_context, encode_context
-from aspen.telemetry.histogram import Histogram
-from aspen.telemetry.tracing import RequestClient, Trace, WriteTimestamps
 
 _COUNTER_BYTES: Final = 8
 

@@ -27,8 +27,8 @@ from typing import Any, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import RAFT_REMOVED_MEMBERS, RAFT_REMOVED_VOTES_MS
 from aspen.errors import NoLeader, RaftWireError
-from aspen.limits import RAFT_REMOVED_MEMBERS, RAFT_REMOVED_VOTES_MS
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Message, MessageType
 
 CLUSTER_ID_BYTES: Final = 16

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import AspenError, ConfigError, invariant
 from aspen.raft.core.log import LogCompacted, LogStorage, LogUnavailable, RaftLog
 from aspen.raft.core.membership import Configuration, ProgressDefaults, ProgressMap

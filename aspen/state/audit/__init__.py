@@ -1,1 +1,1 @@
-"""The replicated part of the audit log: its commands and its table. `aspen.audit` explains the design."""
+"""The replicated part of the audit log: its commands and its table. `aspen.cluster.audit` has the design."""

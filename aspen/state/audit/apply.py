@@ -4,7 +4,7 @@
 reuses the entries that the command has added to the zone history. Automatic changes have none, so for those,
 and for settings and signing, it compares each zone before and after the command.
 
-No retention limit is enforced here. The leader decides what to remove (`aspen.audit.retention`).
+No retention limit is enforced here. The leader decides what to remove (`aspen.cluster.audit.retention`).
 """
 
 from __future__ import annotations
@@ -14,11 +14,10 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from aspen.base.limits.format import AUDIT_ENTRY_RECORD_BYTES, AUDIT_ENTRY_RECORDS
 from aspen.dns.dnssec.records import ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.limits.format import AUDIT_ENTRY_RECORD_BYTES, AUDIT_ENTRY_RECORDS
-from aspen.state.apply import ApplyContext
 from aspen.state.audit.commands import (
     DNSSEC,
     MEMBER,
@@ -33,6 +32,7 @@ from aspen.state.audit.commands import (
     Note,
 )
 from aspen.state.audit.table import AuditTable, Entry, ZoneConfig, ZoneEffect
+from aspen.state.context import ApplyContext
 from aspen.state.settings import SettingCommand, SettingResult, SettingsSwap, apply_setting
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneStatus
 from aspen.state.zones.content import WITH_NSEC3

@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import format
 from aspen.errors import CommandError
-from aspen.limits import format
 from aspen.state.settings import SettingCommand, validate_setting_command
 from aspen.state.zones.commands import ZoneCommand
 from aspen.state.zones.validation import validate_zone_command

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen.state.apply import ApplyContext
 from aspen.state.audit.commands import Audited
+from aspen.state.context import ApplyContext
 from aspen.state.idempotency.commands import (
     FirstChange,
     Idempotent,

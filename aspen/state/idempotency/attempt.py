@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.operations.idempotency import ALREADY_APPLIED, POSSIBLY_INCOMPLETE
 from aspen.state.idempotency.apply import took_effect

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.limits.format import SETTING_NAME_BYTES
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import CommandError, ZoneError
-from aspen.limits.format import SETTING_NAME_BYTES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.idempotency.commands import Idempotent, Step
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.commands import ZoneDelete

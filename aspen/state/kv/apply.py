@@ -22,8 +22,8 @@ import blake3
 import msgspec
 from msgspec.structs import astuple
 
-from aspen.limits import format
-from aspen.state.apply import ApplyContext
+from aspen.base.limits import format
+from aspen.state.context import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv import leases
 from aspen.state.kv.requests import (

@@ -25,8 +25,8 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from aspen.limits import format
-from aspen.state.apply import ApplyContext
+from aspen.base.limits import format
+from aspen.state.context import ApplyContext
 from aspen.state.kv import commands as kv
 from aspen.state.kv.revisions import U64, KvWriter
 from aspen.state.store.environment import TableStore, Txn, pairs_under

@@ -12,7 +12,7 @@ from itertools import islice, repeat
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import KeyValueStoreError
 from aspen.operations.kv_types import KvEntry, prefix_end
 from aspen.state.kv.commands import KvChange

@@ -13,7 +13,7 @@ import struct
 from itertools import islice
 from typing import Final, NamedTuple
 
-from aspen.limits import format
+from aspen.base.limits import format
 from aspen.state.kv.revisions import U64
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 

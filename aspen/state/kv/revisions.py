@@ -29,8 +29,8 @@ import struct
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from aspen import limits
-from aspen.limits import format
+from aspen.base import limits
+from aspen.base.limits import format
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.commands import KvChange, KvRefused
 from aspen.state.store.environment import TableStore, Txn

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from aspen.base.limits import format
 from aspen.errors import KeyValueStoreError
-from aspen.limits import format
 from aspen.state.kv.commands import (
     KvBatch,
     KvCommand,

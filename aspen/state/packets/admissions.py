@@ -22,8 +22,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from aspen.limits.format import PKARR_SOURCE_BYTES
-from aspen.state.apply import ApplyContext
+from aspen.base.limits.format import PKARR_SOURCE_BYTES
+from aspen.state.context import ApplyContext
 from aspen.state.store.environment import StoreReader
 
 NOT_EVICTABLE: Final = 0

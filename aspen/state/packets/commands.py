@@ -6,8 +6,13 @@ from enum import IntEnum
 
 import msgspec
 
+from aspen.base.limits.format import (
+    PKARR_EXPIRE_BATCH,
+    PKARR_PAYLOAD_BYTES,
+    PKARR_PUT_BATCH,
+    PKARR_SOURCE_BYTES,
+)
 from aspen.errors import CommandError
-from aspen.limits.format import PKARR_EXPIRE_BATCH, PKARR_PAYLOAD_BYTES, PKARR_PUT_BATCH, PKARR_SOURCE_BYTES
 
 _KEY_BYTES = 32
 _MESSAGE_START = 72

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from aspen.limits.format import PKARR_EVENTS
-from aspen.state.apply import ApplyContext
+from aspen.base.limits.format import PKARR_EVENTS
+from aspen.state.context import ApplyContext
 from aspen.state.kv.revisions import index_was_lost
 from aspen.state.store.environment import StoreReader
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.packets import table
 from aspen.state.packets.admissions import NOT_EVICTABLE
 from aspen.state.packets.commands import (

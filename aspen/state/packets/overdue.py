@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 
+from aspen.base.limits import DHT_CACHE_ENTRIES, DHT_CACHE_MAX_MS, DHT_CACHE_MIN_MS
 from aspen.base.ratelimit import keep_latest
-from aspen.limits import DHT_CACHE_ENTRIES, DHT_CACHE_MAX_MS, DHT_CACHE_MIN_MS
 from aspen.state.packets.table import LmdbPackets, answer_ttls
 
 _MESSAGE_START = 72

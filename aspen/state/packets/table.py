@@ -25,13 +25,13 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 
+from aspen.base.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
+from aspen.base.limits.format import PKARR_PACKET_BYTES
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.wire.message import read_records
 from aspen.errors import InvariantViolation
-from aspen.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
-from aspen.limits.format import PKARR_PACKET_BYTES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.packets.admissions import NOT_EVICTABLE, admit, forget_admission
 from aspen.state.packets.commands import (
     ExpireResult,

@@ -29,8 +29,8 @@ import blake3
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import BACKUP_CHUNK_BYTES, BACKUP_HEADER_BYTES
 from aspen.errors import BackupError, StorageError
-from aspen.limits import BACKUP_CHUNK_BYTES, BACKUP_HEADER_BYTES
 from aspen.state.store.chunks import Chunk, decode_chunk, encode_chunk
 from aspen.state.store.environment import STATE_TABLES
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
+from aspen.base.limits import SNAPSHOT_CHUNK_BYTES
 from aspen.errors import StorageError
-from aspen.limits import SNAPSHOT_CHUNK_BYTES
 from aspen.state.store.environment import STATE_TABLES, Txn
 from aspen.state.store.integrity import Version
 from aspen.state.store.logical import LogicalState, Pair, count_entries

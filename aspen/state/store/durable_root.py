@@ -44,7 +44,7 @@ from typing import Any, Final, NamedTuple
 import lmdb
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import sync_directory
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import META_SEAL, decode_seal, is_meta_intact, is_outdated

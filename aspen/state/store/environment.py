@@ -35,7 +35,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import lmdb
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import directory_contents, replace_file, sync_directory
 from aspen.errors import StorageError, StorageFull, StoreDamaged
 from aspen.state.store.checksum import (

@@ -15,7 +15,7 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 
 
 class IdleReads:

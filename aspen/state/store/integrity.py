@@ -22,7 +22,7 @@ from typing import Any, Final
 import lmdb
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import create_file, replace_file
 from aspen.errors import StorageError, StorageFull, StoreDamaged
 from aspen.state.store.pages import META_BYTES, MetaPage, parse_meta_page

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.store.environment import Txn
 from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.rows import read_extent

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from aspen.limits import LMDB_KEY_BYTES
+from aspen.base.limits import LMDB_KEY_BYTES
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.store.renewals.journal import RenewalJournal
 

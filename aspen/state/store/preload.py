@@ -37,7 +37,7 @@ from typing import Any, Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import ConfigError
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store

@@ -13,7 +13,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import link_or_copy, sync_directory
 from aspen.state.store.checksum import (
     LOST_EVERYTHING,

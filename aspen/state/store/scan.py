@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import lmdb
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.store.checksum import (
     LOST_EVERYTHING,
     LOST_NOTHING,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 META_SCHEMA: Final = b"schema"
 SCHEMA_WITH_LOG: Final = 2
-"""The schema of version 0.1.0, which kept the Raft log in LMDB. `aspen.raft.node.storage` upgrades it."""
+"""The schema of version 0.1.0, which kept the Raft log in LMDB. `aspen.raft.shell.storage` upgrades it."""
 SCHEMA: Final = 3
 """The schema of a store whose Raft log is in segment files."""
 SCHEMA_WITH_RENEWALS: Final = 4

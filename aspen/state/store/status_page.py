@@ -23,9 +23,9 @@ import time
 from collections.abc import Collection
 from typing import Final, NamedTuple, Self
 
+from aspen.base.limits import DNS_CHANGE_RING_SIZE, DNS_WORKERS
 from aspen.base.memory_file import memory_file
 from aspen.errors import StorageError, invariant
-from aspen.limits import DNS_CHANGE_RING_SIZE, DNS_WORKERS
 
 MAGIC: Final = int.from_bytes(b"aspen\x00\x00\x03", "big")
 

@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import ALIASES, SETTING_NAME_BYTES
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName, split_view
-from aspen.limits import ALIASES, SETTING_NAME_BYTES
 from aspen.state.alias_index import ALIAS_PREFIX, AliasIndex
 from aspen.state.setting_kinds import SettingKind, json_codec
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from aspen.base.limits.format import ZONE_NODE_BYTES
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
@@ -19,7 +20,6 @@ from aspen.dns.zones.annotation import ANNOTATION, annotated_type
 from aspen.dns.zones.rules import ZoneRecord, check_apex
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import ZONE_NODE_BYTES
 from aspen.state.zones.tables import AnnotationCounters, ZoneTables
 
 _HIGHEST_BIT: Final = 1 << 63

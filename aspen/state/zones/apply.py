@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
+from aspen.base.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.dns.zones.rules import check_apex
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.advice import PROMOTE_FIRST

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from aspen.base.limits.format import ANNOTATION_ZONE_BYTES
 from aspen.dns.zones.annotation import fingerprint
-from aspen.limits.format import ANNOTATION_ZONE_BYTES
 from aspen.state.alias_index import AliasIndex
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.settings import apply_setting
 from aspen.state.zones import apply, recording, secondary, signed, update
 from aspen.state.zones.annotation_table import AnnotationUpdate

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply_change import apply_change
 from aspen.state.zones.change import ZoneChange

@@ -28,10 +28,10 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import format
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneSettings
-from aspen.limits import format
 from aspen.state.settings import SettingDelete, SettingPut
 
 STAGE_ID_BYTES: Final = 16

@@ -24,14 +24,14 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from aspen.base.limits import DNS_UDP_EDNS_BYTES
+from aspen.base.limits.format import ZONE_NODE_BYTES
 from aspen.dns.dnssec.records import join_dnssec, split_dnssec
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, read_u16, read_u32
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import below_dname_error, check_node
 from aspen.dns.zones.zone import NO_DATA, NOT_ENCODED, EncodedRRset, Node, soa_serial
 from aspen.errors import ZoneRuleError
-from aspen.limits import DNS_UDP_EDNS_BYTES
-from aspen.limits.format import ZONE_NODE_BYTES
 from aspen.state.store.environment import Txn, pairs_under
 
 WITH_NSEC3: Final = 1 << 48

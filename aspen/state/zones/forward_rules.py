@@ -7,9 +7,9 @@ from typing import Final
 import msgspec
 
 from aspen.base.addresses import split_host_port
+from aspen.base.limits.format import SETTING_NAME_BYTES
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.limits.format import SETTING_NAME_BYTES
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 

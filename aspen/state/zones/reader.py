@@ -21,6 +21,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from aspen.base.limits import ZONES
 from aspen.dns.dnssec.records import NSEC3PARAM, join_dnssec
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
@@ -36,7 +37,6 @@ from aspen.dns.zones.zone import (
     soa_timers,
 )
 from aspen.errors import ZoneError
-from aspen.limits import ZONES
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store, TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, alias_setting, get_alias, read_aliases

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from aspen.base.limits.format import ANNOTATION_COMMAND_BYTES
 from aspen.dns.dnssec.records import KEY_TYPES, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
-from aspen.limits.format import ANNOTATION_COMMAND_BYTES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id, as_annotations
 from aspen.state.zones.apply import SEALED_RINGS, check_can_create, require_zone, wrap_handlers
 from aspen.state.zones.change import ZoneChange

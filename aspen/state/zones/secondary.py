@@ -10,12 +10,12 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits.format import ZONES
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import ZONES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.advice import UNSECURE_FIRST
 from aspen.state.zones.commands import (

@@ -15,13 +15,13 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits.format import ZONE_DIFFERENCE_RECORDS
 from aspen.dns.dnssec.records import RRSIG, join_dnssec, original_ttl
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
-from aspen.limits.format import ZONE_DIFFERENCE_RECORDS
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.store.environment import pairs_under
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 from aspen.state.zones.content import Content, content_prefix, nsec3_half, walk_content

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from aspen.base.limits.format import DNSSEC_MIN_VALIDITY_S, ZONE_RECORDS
 from aspen.dns.dnssec.records import (
     NSEC3PARAM,
     RRSIG,
@@ -32,8 +33,7 @@ from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import DNSSEC_MIN_VALIDITY_S, ZONE_RECORDS
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply import (
     check_can_create,

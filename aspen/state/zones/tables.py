@@ -33,14 +33,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
-from aspen.limits.format import (
+from aspen.base.limits.format import (
     ZONE_CHANGES,
     ZONE_CHANGES_BYTES,
     ZONE_SIGNED_CHANGES,
     ZONE_SIGNED_CHANGES_BYTES,
 )
+from aspen.dns.zones.rules import ZoneRecord
+from aspen.dns.zones.zone import ZoneSettings
 from aspen.state.store.environment import HasTables, Txn, pairs_under
 from aspen.state.zones.content import Content, key_to_name, name_key
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from aspen.base.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
 from aspen.dns.dnssec.records import NSEC, RRSIG
 from aspen.dns.wire.message import CNAME, DNAME, NS, SOA, Rcode
 from aspen.dns.wire.name import relative_to
@@ -19,8 +20,7 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import DnsWireError, ZoneRuleError
-from aspen.limits.format import ZONE_RECORDS, ZONE_TTL_MAX_S, ZONE_TTL_MIN_S
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones.apply import require_primary_zone, serial_conflict, wrap_handlers
 from aspen.state.zones.commands import (
     UNSPECIFIED_TTL,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.chains import next_in_chain
 from aspen.dns.dnssec.records import NSEC
 from aspen.dns.wire.name import label_offsets

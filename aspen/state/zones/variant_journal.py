@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.chains import denial_chain, next_in_chain
 from aspen.dns.dnssec.records import NSEC, RRSIG, ZonePart, join_dnssec, zone_part
 from aspen.dns.wire.message import DNAME, DS, NS

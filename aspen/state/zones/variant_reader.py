@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.chains import next_in_chain, read_link
 from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import lists_rrsig

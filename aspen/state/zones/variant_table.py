@@ -12,13 +12,13 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits.format import ANNOTATION_ZONE_BYTES, ZONE_NODE_BYTES, ZONE_RRSET_BYTES
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import relative_to
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneRuleError
-from aspen.limits.format import ANNOTATION_ZONE_BYTES, ZONE_NODE_BYTES, ZONE_RRSET_BYTES
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate
 from aspen.state.zones.apply import TOO_MANY_ANNOTATIONS, find_stages, serial_conflict
 from aspen.state.zones.commands import LayerChanges, VariantAction, VariantChanges, ZoneResult, ZoneStatus

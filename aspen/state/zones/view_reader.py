@@ -9,10 +9,10 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
+from aspen.base.limits import DNS_REUSED_READERS
 from aspen.dns.answer.forward_rules import NO_RULES, RuleTable
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
 from aspen.errors import invariant
-from aspen.limits import DNS_REUSED_READERS
 from aspen.state.store.environment import Txn, pairs_under
 from aspen.state.zones.catalog_apex import CATALOG_APEX
 from aspen.state.zones.catalog_copy import CatalogCopy

@@ -11,7 +11,7 @@ an edit that ends an ALIAS and leaves those as they are.
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, HINFO
 from aspen.state.zones.commands import Prerequisite, PrerequisiteKind

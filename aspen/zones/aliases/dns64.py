@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.name import name_from_text
 
 DISCOVERY_NAME: Final = name_from_text("ipv4only.arpa.")

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.client import DnsClient

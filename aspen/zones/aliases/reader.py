@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.forward_rules import NO_RULES

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.client import DnsClient, PlainDns
 from aspen.dns.text.presentation import check_rdata

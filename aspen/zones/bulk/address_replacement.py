@@ -18,7 +18,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name, type_number

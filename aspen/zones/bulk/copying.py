@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.text.presentation import type_name, type_number
 from aspen.dns.wire.message import ALIAS, CNAME, DS, NS, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_from_text, name_to_text, relative_to

@@ -19,7 +19,7 @@ from typing import ClassVar, Final, NamedTuple
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.chains import find_link

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import ClassVar, Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.variants import dname_above
 from aspen.errors import CannotSign, InputError, ZoneError, with_advice

@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.client import DNS_PORT, REFUSED, PlainDns, parse_server
 from aspen.dns.dnssec.parent_problems import NO_ADDRESS, NO_ANSWER, NOT_SIGNED, RESOLVER, UNKNOWN_SERVERS
 from aspen.dns.dnssec.records import DNSKEY
@@ -49,7 +49,7 @@ from aspen.dns.wire.notification import NotifyTarget
 from aspen.dns.wire.tsig import KnownTsigKeys, TsigError, TsigKey
 from aspen.dns.zones.zone import soa_serial
 from aspen.errors import ConfigError, DnsWireError, NetworkError
-from aspen.nameserver.sockets import request_source
+from aspen.transport.sockets import request_source
 from aspen.zones.dnssec.server_answers import (
     Nameservers,
     ServerAnswer,

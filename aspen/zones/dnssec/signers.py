@@ -17,7 +17,7 @@ from typing import Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import DNSKEY, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import (

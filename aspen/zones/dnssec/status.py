@@ -14,6 +14,14 @@ from typing import Final, Literal
 
 import msgspec
 
+from aspen.base.limits import (
+    DNSSEC_CLOCK_SKEW_S,
+    DNSSEC_DNSKEY_TTL_S,
+    DNSSEC_LONGEST_WAIT_S,
+    DNSSEC_MAX_CACHE_TTL_S,
+    DNSSEC_REFRESH_S,
+    DNSSEC_SCAN_NAMES,
+)
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
 from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem, is_unreachable
@@ -25,14 +33,6 @@ from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Message, SigningKeyUnusable, with_advice
-from aspen.limits import (
-    DNSSEC_CLOCK_SKEW_S,
-    DNSSEC_DNSKEY_TTL_S,
-    DNSSEC_LONGEST_WAIT_S,
-    DNSSEC_MAX_CACHE_TTL_S,
-    DNSSEC_REFRESH_S,
-    DNSSEC_SCAN_NAMES,
-)
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.dnssec.chain_status import UNSIGNED_PARENT, ChainStatus, ChainStatuses, describe_bogus
 from aspen.zones.dnssec.chain_warnings import ChainWarnings

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import replace_file
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.verify import Fault, ZoneVerifier

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from aspen.base.limits.format import ZONE_STAGE_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord
-from aspen.limits.format import ZONE_STAGE_BYTES
 
 _CHUNK_BYTES: Final = ZONE_STAGE_BYTES // 2
 """The size at which a chunk is full. It leaves room for the record that reaches it."""

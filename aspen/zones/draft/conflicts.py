@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import Overloaded
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from aspen.base.limits import TTL_MAX_S
 from aspen.dns.dnssec.records import NSEC3PARAM, RRSIG, ZonePart, expiration, zone_part
 from aspen.dns.text.presentation import check_rdata
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import ZoneRuleError
-from aspen.limits import TTL_MAX_S
 
 _MAX_TIMESTAMP_S: Final = (1 << 32) - 1
 _NSEC3PARAM_FLAGS_OFFSET: Final = 1

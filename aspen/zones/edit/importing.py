@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.nsec3 import RECOMMENDED_NSEC3PARAM
 from aspen.dns.dnssec.records import ZonePart

@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.annotation import read_annotation
 from aspen.dns.zones.record_input import Edit, RecordChange, count_records, read_changes

@@ -8,7 +8,7 @@ from itertools import chain
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord

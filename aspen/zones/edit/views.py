@@ -10,7 +10,7 @@ from typing import NamedTuple
 import structlog
 from msgspec.structs import replace
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import NEGATION
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from typing import ClassVar, Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.dns.wire.name import name_to_text
 from aspen.state.ports import Cutoff, Proposer

@@ -6,7 +6,7 @@ RRset that was inherited before the change follows the zone again, whatever the 
 
 from __future__ import annotations
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.diff import ChangedRRset

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from itertools import chain
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.service_names import is_service_name

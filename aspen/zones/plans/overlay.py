@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
-from aspen import limits
+from aspen.base import limits
 from aspen.config import DnsServerConfig
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.origin import with_stored_zones
@@ -20,8 +20,8 @@ from aspen.dns.zones.zone import ZoneReader
 from aspen.errors import HttpError
 from aspen.http.server.routing import Router
 from aspen.identity import Address
-from aspen.identity.key_encryption import KeyEncryptor
 from aspen.state.commands import Command, Result, encode_command, validate_command
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.machine import Machine
 from aspen.state.ports import Consistency, Freshness
 from aspen.state.settings import LmdbSettings

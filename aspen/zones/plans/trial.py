@@ -16,8 +16,10 @@ from urllib.parse import unquote
 import msgspec
 from multidict import CIMultiDict
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
+from aspen.base.telemetry.logs import muted
+from aspen.base.telemetry.tracing import Trace
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.dns.zones.source import RRsetKey, SourceRRset, by_key
@@ -35,8 +37,6 @@ from aspen.operations.source import EDIT_SOURCE, PLANNED
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.store.overlay import Layer, ReadOnlyLayer
 from aspen.state.zones.variant_reader import in_view
-from aspen.telemetry.logs import muted
-from aspen.telemetry.tracing import Trace
 from aspen.zones.edit.source import read_source
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.plans.findings import Comparison

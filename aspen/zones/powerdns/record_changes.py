@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import parse_rdata, type_name
 from aspen.dns.text.tokens import parse_name

@@ -15,6 +15,7 @@ from typing import Any, Final
 import structlog
 
 from aspen.base.backlog import Backlog
+from aspen.base.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
@@ -27,7 +28,6 @@ from aspen.dns.zones.record_input import (
 )
 from aspen.dns.zones.zone import Node, ZoneSettings
 from aspen.errors import ZoneError, with_advice
-from aspen.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings

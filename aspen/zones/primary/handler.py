@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.ratelimit import client_key
 from aspen.base.spool import Spool
 from aspen.dns.answer import transfer

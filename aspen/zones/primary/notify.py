@@ -25,7 +25,7 @@ from functools import partial
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import FairSlots, Pace, Tasks
 from aspen.dns.answer.transfer import get_soa_record
 from aspen.dns.exchange import sign_request, udp_exchange, udp_socket
@@ -35,13 +35,13 @@ from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_targ
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
-from aspen.nameserver.sockets import request_source
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import ChangeChannel, ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
+from aspen.transport.sockets import request_source
 from aspen.zones.backlog import WHOLE_TASK, zone_backlog
 from aspen.zones.draft.submit import propose_zone
 from aspen.zones.primary.request import read_rcode

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import packed_address
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.wire.message import EDE_NOT_AUTHORITATIVE, OPCODE_MASK, Edns, Rcode, bare_reply, extended_error

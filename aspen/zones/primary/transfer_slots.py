@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from aspen import limits
+from aspen.base import limits
 
 
 class TransferSlots:

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.lookup import get_parent_name
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.message import NS

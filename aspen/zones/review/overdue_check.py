@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text

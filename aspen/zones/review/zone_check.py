@@ -10,7 +10,7 @@ from itertools import chain
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone

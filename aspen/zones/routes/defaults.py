@@ -6,10 +6,10 @@ from typing import Annotated, Final
 
 import msgspec
 
+from aspen.base.limits import ZONE_SETTING_ENTRIES
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.http.server.routing import Call, Router
-from aspen.limits import ZONE_SETTING_ENTRIES
 from aspen.operations import zones
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import Codec, Description, Setting

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import chain, islice, takewhile
 from typing import Any, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.zone_check import ZoneFinding

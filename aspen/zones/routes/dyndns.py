@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 import structlog
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.networks import packed_address
 from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.dns.text.presentation import format_rdata, type_name

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import ROOT

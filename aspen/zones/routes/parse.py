@@ -8,7 +8,7 @@ from typing import Annotated
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text import lenient
 from aspen.dns.text.presentation import format_rdata

@@ -16,7 +16,7 @@ import structlog
 from aiohttp import web
 from msgspec.structs import asdict
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.spool import Spool
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import ZoneFinding

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.keys import Role

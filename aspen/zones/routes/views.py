@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.eventual import resolve
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport
@@ -18,12 +18,12 @@ from aspen.dns.wire.message import FLAG_QR, FLAGS_OFFSET, OPCODE_MASK, parse_que
 from aspen.dns.wire.name import HEADER_BYTES, ROOT, name_to_text
 from aspen.dns.zones.views import ViewDefinition, parse_address
 from aspen.errors import DnsWireError, HttpError, InputError
-from aspen.http.dns.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
 from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.request import Query, bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.nameserver.connection_answers import MessageAnswers
 from aspen.nameserver.dht_fallback import answer_with_lookups
+from aspen.nameserver.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
 from aspen.nameserver.forward import needs_deferring
 from aspen.operations import views
 from aspen.state.idempotency.attempt import has_taken_effect

@@ -21,7 +21,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shutil
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import ZoneError
 from aspen.state.store.environment import Store, TableStore
 

@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.transfer import TransferKind
 from aspen.dns.exchange import TcpSession, sign_request
@@ -48,7 +48,7 @@ from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError, read_t
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import soa_serial, soa_timers
 from aspen.errors import ConfigError, DnsWireError, ZoneError, with_advice
-from aspen.nameserver.sockets import request_source
+from aspen.transport.sockets import request_source
 from aspen.zones.primary.request import FLAGS_OFFSET, read_rcode
 from aspen.zones.secondary.transfer_reader import TransferReader
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.transfer import TransferKind, may_be_newer
 from aspen.dns.wire.message import CLASS_IN, SOA, read_record_fields, section_counts, skip_questions
 from aspen.dns.wire.rdata import decompress_rdata

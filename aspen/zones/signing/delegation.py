@@ -13,13 +13,13 @@ from typing import Final
 
 import msgspec
 
+from aspen.base.limits import DNSSEC_SCAN_NAMES
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import AAAA, DS, NS, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node, ZoneReader, make_rrset
-from aspen.limits import DNSSEC_SCAN_NAMES
 from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.state.level import PROCESS_LABELS
 from aspen.state.member_config import MemberConfig

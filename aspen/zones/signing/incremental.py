@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.dns.dnssec.key_files import new_rsa_secret
 from aspen.dns.dnssec.keys import RANDOM_BYTES, RSA_ALGORITHMS, Role, StoredKey, ZoneKey, as_zsk, new_secret

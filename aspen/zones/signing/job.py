@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.records import GENERATED_TYPES, NSEC3
 from aspen.dns.dnssec.rollover import ZoneKeys, foreign_key_records

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.dnssec.records import DNSKEY, ZonePart, zone_part
 from aspen.dns.dnssec.rollover import PolicyChange

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.resign import ChangedZone, resign
 from aspen.dns.dnssec.signer import ZoneSigner
 from aspen.dns.zones.variants import combine, dname_above, redirects

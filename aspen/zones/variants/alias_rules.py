@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from aspen.base.limits import ALIAS_TTL_S
 from aspen.dns.wire.message import ALIAS, CNAME
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.placeholder import (
@@ -23,7 +24,6 @@ from aspen.dns.zones.placeholder import (
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import combine, find_differences, hidden_types, inherits, with_marks
 from aspen.dns.zones.zone import Node
-from aspen.limits import ALIAS_TTL_S
 from aspen.state.zones.commands import VariantAction
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.draft.draft import VariantPlan

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import ALIAS, CNAME, NS, SOA, Rcode

@@ -15,7 +15,7 @@ from contextlib import nullcontext
 
 import msgspec
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.annotation import is_annotation

@@ -5,7 +5,7 @@ from collections import Counter
 from heapq import heappop, heappush
 from random import Random
 
-from aspen.discovery.core import gossip
+from aspen.peers.discovery.core import gossip
 
 TICK_MS = 500
 TOPIC = b"t" * 32

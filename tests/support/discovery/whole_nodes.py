@@ -7,9 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
+from aspen.base.telemetry.logs import redact
 from aspen.config.joined import JOINED_FILE
 from aspen.node import Node, bootstrap_node
-from aspen.telemetry.logs import redact
 from tests.support.real_node import COOKIE, config_of, settled
 from tests.support.waiting import eventually
 
@@ -56,8 +56,8 @@ async def nodes(tmp_path):
 @pytest.fixture
 def fast_replacement(monkeypatch):
     """Allow unreachable voters to be replaced within seconds."""
-    monkeypatch.setattr("aspen.limits.REPLACE_AFTER_MIN_S", 1)
-    monkeypatch.setattr("aspen.limits.REPLACE_ANNOUNCE_MS", 500)
+    monkeypatch.setattr("aspen.base.limits.REPLACE_AFTER_MIN_S", 1)
+    monkeypatch.setattr("aspen.base.limits.REPLACE_ANNOUNCE_MS", 500)
     monkeypatch.setattr("aspen.cluster.replacement.VoterReplacement.interval_ms", 100)
 
 

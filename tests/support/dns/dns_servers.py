@@ -25,15 +25,15 @@ from aspen.dns.answer.settings import CookiePolicy, RrlSettings, Staleness
 from aspen.dns.cache.responder import Responder
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.registry_reader import RegistryReader
-from aspen.nameserver.sockets import bind_udp
 from aspen.nameserver.udp import UdpWorkers
 from aspen.nameserver.udp_answers import UdpAnswers, WorkerMetric
 from aspen.nameserver.worker import WorkerOptions
-from aspen.state.apply import ApplyContext
+from aspen.state.context import ApplyContext
 from aspen.state.packets.commands import PacketPut
 from aspen.state.packets.table import LmdbRecords, PacketClock, apply_packet_put
 from aspen.state.store.environment import Store
 from aspen.state.store.status_page import StatusPage
+from aspen.transport.sockets import bind_udp
 from tests.support.dns.cached_replies import is_same_reply, skips_pipeline
 from tests.support.dns.dns_zones import MemoryZones, wire
 from tests.support.dns.packets import KEY, Z32, MemoryRecords, make_packet

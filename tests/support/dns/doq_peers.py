@@ -11,8 +11,8 @@ from aioquic.quic.events import ConnectionTerminated, StreamDataReceived, Stream
 from aspen.dns.cache.responder import Responder
 from aspen.identity import Identity
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
-from aspen.nameserver.sockets import bind_udp
-from aspen.tls.doq import DoqServer
+from aspen.nameserver.doq import DoqServer
+from aspen.transport.sockets import bind_udp
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.encrypted import ca_file, self_signed
 from tests.support.dns.loopback import framed

@@ -4,7 +4,7 @@ import asyncio
 import ssl
 from pathlib import Path
 
-from aspen.tls.certificates import Certificates, SelfSigned
+from aspen.transport.tls.certificates import Certificates, SelfSigned
 
 SECONDS = 30.0
 V4_AND_V6 = ["127.0.0.1", "::1"]

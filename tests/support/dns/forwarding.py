@@ -15,10 +15,10 @@ import dns.rdatatype
 import dns.zonefile
 
 from aspen.dns.resolvers import Resolvers
-from aspen.nameserver.sockets import bind_udp_and_tcp
 from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.node import Node
 from aspen.state.zones.commands import ZoneStatus
+from aspen.transport.sockets import bind_udp_and_tcp
 from tests.support.dns.dns_zones import creation
 from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.loopback import framed, next_message

@@ -12,9 +12,9 @@ from aspen.base.networks import packed_address
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer
 from aspen.dns.cache.responder import Responder
-from aspen.nameserver.sockets import bind_udp, bind_udp_and_tcp
 from aspen.nameserver.stream import TcpServer
 from aspen.nameserver.udp import InProcessUdp
+from aspen.transport.sockets import bind_udp, bind_udp_and_tcp
 from tests.support.dns.encrypted import SECONDS
 
 

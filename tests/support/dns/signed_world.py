@@ -16,6 +16,7 @@ import dns.rdata
 import pytest
 from msgspec.structs import replace
 
+from aspen.base.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.dns.answer.origin import compile_origins
 from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.answer.zone_check import check_signatures, check_zone
@@ -41,13 +42,12 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneSettings, make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
-from aspen.identity.key_encryption import KeyEncryptor
-from aspen.limits import DNSSEC_CLOCK_SKEW_S, DNSSEC_DNSKEY_TTL_S, DNSSEC_REFRESH_S
 from aspen.nameserver.origin_keys import OriginKeys
 from aspen.node.acme_dns import AcmeRecords
 from aspen.node.leader_tasks import find_overdue_work
 from aspen.node.zones import check_chains
 from aspen.state.commands import Command, Result
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.level import CLUSTER_SETTING, LEVEL
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import Store

@@ -4,9 +4,9 @@ import asyncio
 from unittest.mock import patch
 
 from aspen.dns.cache.responder import Responder
-from aspen.nameserver.sockets import bind_tcp
 from aspen.nameserver.stream import TcpServer
-from aspen.tls.listener import TlsListener
+from aspen.transport.sockets import bind_tcp
+from aspen.transport.tls.listener import TlsListener
 from tests.support.dns.dns_servers import Served, long_texts
 from tests.support.dns.encrypted import client_context, self_signed
 
@@ -49,7 +49,7 @@ class StreamListener:
 
     def _limit(self, **limits):
         for name, value in limits.items():
-            self._stack.enter_context(patch(f"aspen.limits.{LIMITS[name]}", value))
+            self._stack.enter_context(patch(f"aspen.base.limits.{LIMITS[name]}", value))
 
     def shorten_idle_time(self, seconds):
         self._limit(idle_ms=seconds * 1_000)

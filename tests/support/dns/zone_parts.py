@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.transfer import plan_transfer, transfer_messages
 from aspen.dns.wire.message import parse_query

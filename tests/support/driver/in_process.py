@@ -23,9 +23,9 @@ from aspen.identity import Identity
 from aspen.node.bootstrap import should_rejoin
 from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.core.ports import Clock
-from aspen.raft.node.cluster import Consensus, Timing
-from aspen.raft.node.shell import Listeners
-from aspen.raft.node.writer import Retention
+from aspen.raft.shell.consensus import Consensus, Timing
+from aspen.raft.shell.shell import Listeners
+from aspen.raft.shell.writer import Retention
 from aspen.state.kv.commands import KvResult, KvSet
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.level import BASE_LEVEL, DASHBOARDS

@@ -25,8 +25,16 @@ ASPEN = (sys.executable, "-m", "aspen.cli.main")
 """The command that runs Aspen without forking."""
 
 _server = multiprocessing.get_context("forkserver")
-# `aspen.telemetry.logs` comes first: it keeps structlog from loading rich.
-_MODULES = "telemetry.logs", "cli.root", "cli.node.run", "cli.node.service", "node", "node.node", "client"
+# `aspen.base.telemetry.logs` comes first: it keeps structlog from loading rich.
+_MODULES = (
+    "base.telemetry.logs",
+    "cli.root",
+    "cli.node.run",
+    "cli.node.service",
+    "node",
+    "node.node",
+    "client",
+)
 _server.set_forkserver_preload([*(f"aspen.{name}" for name in _MODULES), "uvloop"])
 
 
@@ -91,12 +99,12 @@ def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check
 
 
 def with_limits(**limits: float) -> Callable[[], None]:
-    """Return an `enter` function that overrides values of `aspen.limits`."""
+    """Return an `enter` function that overrides values of `aspen.base.limits`."""
     # The forked processes import this module too, and don't need pytest.
     from tests.support.compiled_constants import check_override
 
     for name in limits:
-        check_override("aspen.limits", name)
+        check_override("aspen.base.limits", name)
     return partial(_set_limits, limits)
 
 

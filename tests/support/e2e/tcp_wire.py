@@ -5,7 +5,7 @@ import threading
 from contextlib import suppress
 from select import select
 
-from aspen.net.records import Offer
+from aspen.peers.records import Offer
 
 HOST = "127.0.0.1"
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from aspen.base.cgroups import available_cores as available_cores
 from aspen.config import HttpsConfig
-from aspen.front_end.supervisor import Supervisor
 from aspen.node import Node
 from aspen.node.http import Http
 from aspen.node.tls import EncryptedDns
+from aspen.pkarr.front_end.supervisor import Supervisor
 from tests.support.http.http_fakes import Connection
 from tests.support.http.node_factory import NodeFactory
 from tests.support.node_handle import NodeHandle

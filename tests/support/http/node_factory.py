@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.base.tasks import Pace
+from aspen.cluster.health.checks import Check, Health, HealthState
 from aspen.config import HttpsConfig
 from aspen.config.sections import PkarrConfig
-from aspen.http.admin.health import Check, Health, HealthState
 from aspen.http.server import service
 from aspen.node import bootstrap_node
 from aspen.node.health import NodeHealth
-from aspen.tcp.clients import Clients
+from aspen.transport.tcp.clients import Clients
 from tests.support.http.http_fakes import Connection
 from tests.support.node_handle import NodeHandle, everything, quiet_node
 from tests.support.real_node import COOKIE, config_of, real_node, set_limit
@@ -42,7 +42,7 @@ class NodeFactory:
         self.limit(TCP_EVICTION_GRACE_MS=600_000)
 
     async def start(self, name: str = "", **settings: Any) -> NodeHandle:
-        """Start a node. Upper-case settings override `aspen.limits`. Reusing `name` reuses its data."""
+        """Start a node. Upper-case settings override `aspen.base.limits`. Reusing `name` reuses its data."""
         overrides = {key: settings.pop(key) for key in [*settings] if key.isupper()}
         self.limit(**{key: value for key, value in overrides.items() if not key.startswith("HTTP_")})
         self._patch.setattr("aspen.node.http.HttpLimits", partial(http_limits, overrides))
@@ -76,7 +76,7 @@ class NodeFactory:
         )
 
     def limit(self, **overrides: float) -> None:
-        """Change constants of `aspen.limits`, also in the modules that have imported them."""
+        """Change constants of `aspen.base.limits`, also in the modules that have imported them."""
         for name, value in overrides.items():
             self._patch.setattr(limits, name, value)
             set_limit(self._patch, name, value)

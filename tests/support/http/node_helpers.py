@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from aspen.http.admin.cluster import CheckReport, MemberCheck
+from aspen.cluster.routes import CheckReport, MemberCheck
 from aspen.node.node import reload
 from aspen.state.kv.commands import KvSet
 from tests.support.node_handle import NodeHandle

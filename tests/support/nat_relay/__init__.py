@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/nat_relay`."""
+"""Helpers for the tests in `tests/peers/nat_relay`."""

@@ -8,11 +8,11 @@ import aiohttp
 
 from aspen.base.ratelimit import Rate
 from aspen.identity import ClusterSecrets, Identity
-from aspen.nat_relay import core
-from aspen.nat_relay.client import RelayClient, RelayPool
-from aspen.nat_relay.server import StandaloneRelay
-from aspen.node.relay import NodeRelays
-from aspen.tls.certificates import Certificates, SelfSigned
+from aspen.node.nat_relay import NodeRelays
+from aspen.peers.nat_relay import core
+from aspen.peers.nat_relay.client import RelayClient, RelayPool
+from aspen.peers.nat_relay.server import StandaloneRelay
+from aspen.transport.tls.certificates import Certificates, SelfSigned
 from tests.support.net.peers import soon
 from tests.support.waiting import eventually
 

@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/net`."""
+"""Helpers for the tests in `tests/peers`."""

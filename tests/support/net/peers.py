@@ -19,15 +19,15 @@ from aioquic.asyncio import connect
 from aioquic.quic.events import StreamReset
 from aioquic.tls import Epoch
 
-from aspen import limits
+from aspen.base import limits
 from aspen.identity import ClusterSecrets, Identity
-from aspen.net import endpoint
-from aspen.net.address_book import AddressBook
-from aspen.net.channel import Service
-from aspen.net.handshake import Credentials, DiallerHandshake, Hello
-from aspen.net.quic_internals import configuration
-from aspen.net.records import Offer
-from aspen.net.tcp import TcpStream
+from aspen.peers import endpoint
+from aspen.peers.address_book import AddressBook
+from aspen.peers.channel import Service
+from aspen.peers.handshake import Credentials, DiallerHandshake, Hello
+from aspen.peers.records import Offer
+from aspen.peers.tcp import TcpStream
+from aspen.transport.quic.internals import configuration
 from tests.support.waiting import eventually
 
 COOKIE = "a cookie for tests only"
@@ -239,7 +239,7 @@ class Peer:
         """Break the TCP connection so that only the frames of `sending` are unacknowledged."""
         sender = self.connection.tcp
         await eventually(lambda: sender._forget_acknowledged() or not sender._unacknowledged)
-        with patch("aspen.net.tcp.send_queue_bytes", return_value=2**30):
+        with patch("aspen.peers.tcp.send_queue_bytes", return_value=2**30):
             await sending
             sender.give_up()
 

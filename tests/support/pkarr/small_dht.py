@@ -9,11 +9,11 @@ from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock
 
-from aspen.discovery.sources import dht_host as dht_host
+from aspen.base.limits import DHT_PUBLISH_PER_S
 from aspen.identity import Identity
-from aspen.limits import DHT_PUBLISH_PER_S
-from aspen.net.local_addresses import reachable_addresses
 from aspen.node.pkarr import ip_addresses_only
+from aspen.peers.discovery.sources import dht_host as dht_host
+from aspen.peers.local_addresses import reachable_addresses
 from aspen.pkarr.core.krpc import decode, encode, get_query
 from aspen.pkarr.dht import DhtClient
 from aspen.pkarr.dht_publisher import DhtPublisher

@@ -6,7 +6,7 @@ prefix of that work and loses the rest.
 
 A limited number of the entries appended since the node started are cached in memory. Other entries are read
 from the disk, where they may be corrupt. Corruption is applied to the production encoding
-(`aspen.raft.node.log_files`), so the production decoder has to detect it.
+(`aspen.raft.shell.log_files`), so the production decoder has to detect it.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +20,7 @@ from aspen.errors import StorageError
 from aspen.raft.core.log import LogCompacted, LogUnavailable, limit_bytes
 from aspen.raft.core.messages import ConfState, Entry, EntryKind, HardState, Snapshot, SnapshotMetadata
 from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob, open_envelope
-from aspen.raft.node import log_files as production
+from aspen.raft.shell import log_files as production
 from tests.support.sim.kernel import TICK
 from tests.support.sim.machine import Machine
 

@@ -9,7 +9,7 @@ from aspen.raft.core.messages import Entry, EntryKind, HardState
 from aspen.raft.core.pending import PendingProposals, PendingReads
 from aspen.raft.core.ports import AppendJob
 from aspen.raft.core.rawnode import RawNode, Role
-from aspen.raft.node import log_files as production
+from aspen.raft.shell import log_files as production
 from tests.support.sim import config
 from tests.support.sim.disk import Compaction, Disk
 from tests.support.sim.mutation import Patch, mutation, replaces, wraps

@@ -1,6 +1,6 @@
 """Snapshot transfers between simulated nodes: a leader offers a snapshot, and a lagging member fetches it.
 
-As in `aspen.raft.node.snapshots`, a SNAP message refers to a state that is fetched out of band, one at a
+As in `aspen.raft.shell.snapshots`, a SNAP message refers to a state that is fetched out of band, one at a
 time. The core sees the message only after the state has arrived. An offer that isn't fetched is reported to
 the leader's core after a timeout. Some profiles instead embed snapshots in their messages and send several
 concurrently, which the core allows.

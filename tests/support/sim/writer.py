@@ -1,9 +1,9 @@
 """The writer of a simulated process, which makes jobs durable and reports them.
 
-It follows the same rules as `aspen.raft.node.writer`. All queued appends share one sync, and then all entries
-queued for applying share one transaction. Nothing is reported before it is durable, and a snapshot waits for
-all earlier jobs. A power cut may undo the last transactions. A failed fsync ends the process, but a full disk
-doesn't.
+It follows the same rules as `aspen.raft.shell.writer`. All queued appends share one sync, and then all
+entries queued for applying share one transaction. Nothing is reported before it is durable, and a snapshot
+waits for all earlier jobs. A power cut may undo the last transactions. A failed fsync ends the process, but a
+full disk doesn't.
 """
 
 from __future__ import annotations

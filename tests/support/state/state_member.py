@@ -2,8 +2,8 @@
 
 from unittest.mock import Mock
 
+from aspen.base.limits import ROLLBACK_GAP
 from aspen.kv.lease_expiry import LeaseClock
-from aspen.limits import ROLLBACK_GAP
 from aspen.state.commands import encode_command
 from aspen.state.kv import reader, revisions
 from aspen.state.kv.commands import KvSet

@@ -1,4 +1,4 @@
-"""Golden logs that reach each limit in `aspen.limits.format`, and exceed it by one step.
+"""Golden logs that reach each limit in `aspen.base.limits.format`, and exceed it by one step.
 
 The numbers are hard-coded, because a workload that read them would silently follow a change to a limit. Logs
 whose names start with `many_` take seconds, and run with the long tests.

@@ -1,6 +1,6 @@
 """The golden log of the command that applies a step only if an object is unchanged."""
 
-from aspen.limits.format import SETTING_NAME_BYTES
+from aspen.base.limits.format import SETTING_NAME_BYTES
 from aspen.state.idempotency.commands import Idempotent
 from aspen.state.idempotency.conditions import Aspect, Conditional, Subject, subject_digest
 from aspen.state.settings import SettingDelete, SettingPut

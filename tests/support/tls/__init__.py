@@ -1,1 +1,1 @@
-"""Helpers for the tests in `tests/tls`."""
+"""Helpers for the tests in `tests/transport/tls`."""

@@ -8,12 +8,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from aspen.config import HttpsConfig
 from aspen.errors import NoRoom
 from aspen.identity import ClusterSecret, ClusterSecrets
-from aspen.identity.key_encryption import KeyEncryptor
+from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.settings import LmdbSettings, SettingPut
-from aspen.tls.acme import AcmeRenewalTask
-from aspen.tls.certificates import Bundle, decrypt_certificate, make_self_signed
-from aspen.tls.order_conditions import Conditions, NameAddresses
-from aspen.tls.order_selection import requested_certificate
+from aspen.transport.tls.acme import AcmeRenewalTask
+from aspen.transport.tls.certificates import Bundle, decrypt_certificate, make_self_signed
+from aspen.transport.tls.order_conditions import Conditions, NameAddresses
+from aspen.transport.tls.order_selection import requested_certificate
 from tests.support.real_node import COOKIE
 from tests.support.state.one_member import OneMember
 

@@ -42,7 +42,7 @@ def _call_all(*functions: Callable[[], None]) -> None:
 
 class HostingLab(SignedZoneLab):
     def __init__(self, lab: Lab, limits: Mapping[str, float]) -> None:
-        """`limits` override values of `aspen.limits` in the nodes."""
+        """`limits` override values of `aspen.base.limits` in the nodes."""
         require("nsd")
         self._limits = limits
         super().__init__(lab)

@@ -4,7 +4,7 @@ from itertools import count, product
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.wire.message import CNAME, A
 from aspen.dns.wire.name import name_from_text
 from tests.support.node_handle import quiet_node

@@ -16,8 +16,8 @@ from aspen.client import NodeClient
 from aspen.dns.wire.message import A
 from aspen.dns.wire.name import name_from_text
 from aspen.migrate import migrate
-from aspen.migrate.core.content import read_zone_file
-from aspen.migrate.core.description import ServerDescription, ZoneDescription
+from aspen.tools.migrate.core.content import read_zone_file
+from aspen.tools.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from tests.support.dns.forwarding import ScriptedResolver
 from tests.support.e2e.ports import free_port

@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from aspen.api import NewReverseZones, RecordChange
-from aspen.limits import PTR_OFFERS
+from aspen.base.limits import PTR_OFFERS
 from aspen.state.zones.commands import StagedContent, StagedZone, ZoneChunk, ZoneSetPrimaries
 from tests.support.node_handle import quiet_node
 from tests.support.state.zone_helpers import ZONE, change_records, create_zone, op

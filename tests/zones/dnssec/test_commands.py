@@ -9,10 +9,10 @@ from dns.rcode import NOERROR, NXDOMAIN, SERVFAIL
 from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
-from aspen.api.zones import ZoneClient
 from aspen.cli.root import app
 from aspen.client.node import NodeClient
 from aspen.client.zones import NodeZones
+from aspen.node.api.zones import ZoneClient
 from tests.support.dns.name_servers import NameServer
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.wire.message import NS
 from aspen.dns.zones.record_input import NewZone

@@ -11,6 +11,7 @@ from itertools import cycle
 
 import pytest
 
+from aspen.base.limits import DNSSEC_MAX_CACHE_TTL_S
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
@@ -18,7 +19,6 @@ from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, ZoneError
-from aspen.limits import DNSSEC_MAX_CACHE_TTL_S
 from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld, ds_answers
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 from tests.support.tiers import seeds

@@ -4,7 +4,7 @@ from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
-from aspen import limits
+from aspen.base import limits
 from tests.zones.interruptions.site import GUEST, OUTSIDER, PRIMARY, PRIMARY_PORT, Request, Site
 
 PARENT = "example.com"

@@ -8,7 +8,7 @@ import pytest
 import requests
 from typer.testing import CliRunner
 
-from aspen import limits
+from aspen.base import limits
 from aspen.cli.root import app
 from tests.support.http import powerdns_requests as pdns
 from tests.support.http.powerdns_requests import (

@@ -18,9 +18,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aspen.api import RecordChange
+from aspen.base.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS, DNS_TRANSFERS
 from aspen.config import HttpsConfig
 from aspen.errors import NoLeader
-from aspen.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS, DNS_TRANSFERS
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit
 from tests.support.dns.encrypted import SECONDS, ca_file, client_context, run
 from tests.support.dns.loopback import next_message
@@ -202,7 +202,7 @@ async def test_transfer_waits_for_the_barrier_and_concurrency_is_limited(tsig_no
     waiting = asyncio.gather(*(reply(tsig_node, AXFR) for _ in range(DNS_TRANSFERS)))
     await eventually(lambda: tsig_node.barrier.await_count == 2 + DNS_TRANSFERS)
     with monkeypatch.context() as patch:
-        patch.setattr("aspen.limits.DNS_TRANSFER_WAIT_MS", 10)
+        patch.setattr("aspen.base.limits.DNS_TRANSFER_WAIT_MS", 10)
         assert (await reply(tsig_node, AXFR)).rcode() == SERVFAIL, "too many transfers"
     gate.set()
     assert {each.rcode() for each in (*await waiting, await reply(tsig_node, AXFR))} == {NOERROR}

@@ -22,11 +22,11 @@ from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTZONE, NXRRSET, REFUSED, SERV
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from aspen.base.limits import DNS_UDP_EDNS_BYTES
 from aspen.dns.wire.message import validate_message
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.tsig import TsigSigner
 from aspen.errors import CommandError, NoLeader, OutcomeUnknown
-from aspen.limits import DNS_UDP_EDNS_BYTES
 from aspen.state.commands import Rejected
 from aspen.state.zones import commands as c
 from tests.support.dns.loopback import framed, receive

@@ -12,9 +12,9 @@ import pytest
 from dns.edns import GenericOption
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
 
+from aspen.base.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
-from aspen.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
 from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import (
     ZoneChunk,
@@ -236,7 +236,7 @@ async def test_notify_selects_the_primary_with_the_newest_serial(servers, member
 
 
 async def test_notify_clears_an_error_and_is_rate_limited(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 400)
+    monkeypatch.setattr("aspen.base.limits.NOTIFY_RECORD_INTERVAL_MS", 400)
     began_s = time.monotonic()
     server.serial = 4
     await member.notified(APEX)
@@ -290,7 +290,7 @@ async def test_rejected_zone_leaves_nothing_staged(server, member):
 
 
 async def test_unresponsive_primaries_do_not_block_other_zones(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.limits.ZONE_REFRESH_START_MS", 200)
+    monkeypatch.setattr("aspen.base.limits.ZONE_REFRESH_START_MS", 200)
     silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESH_START_SLOTS + 1)]
     for apex in silent:
         await member.follow(apex, [server.address])
@@ -324,7 +324,7 @@ async def test_notify_is_accepted_only_from_primaries(secondary, monkeypatch):
             isinstance(command, ZoneSecondaryStatus) and command.notified for command in secondary.applied
         )
 
-    monkeypatch.setattr("aspen.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
+    monkeypatch.setattr("aspen.base.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):
         reply = await notify(secondary, serial)
         assert (reply.rcode(), reply.opcode(), stored()) == (NOERROR, dns.opcode.NOTIFY, count)

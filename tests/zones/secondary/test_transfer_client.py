@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from aspen.api import RecordChange
+from aspen.base.limits import DNS_TRANSFER_IDLE_MS, TSIG_UNSIGNED
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.tsig import TsigSigner, read_tsig, strip_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ZoneError
-from aspen.limits import DNS_TRANSFER_IDLE_MS, TSIG_UNSIGNED
 from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted
 from tests.support.dns.zone_parts import take
 from tests.support.state.zone_helpers import HEAD, add_tsig_key, load_zone
@@ -58,7 +58,7 @@ async def test_axfr_with_and_without_tsig_and_spooling(tsig_node, monkeypatch):
     for key in ("", "#Transfer.Example"):
         form, records = await take(tsig_node.dns_host_port + key, KEY)
         assert (form, sorted(records)) == ("AXFR", sorted(records_of(HEAD.format(1) + text)))
-        monkeypatch.setattr("aspen.limits.DNS_TRANSFER_SPOOL_BYTES", 50_000)
+        monkeypatch.setattr("aspen.base.limits.DNS_TRANSFER_SPOOL_BYTES", 50_000)
 
 
 async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero():
@@ -146,7 +146,7 @@ async def test_failures_have_specific_messages(tsig_node):
 
 
 async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
+    monkeypatch.setattr("aspen.base.limits.DNS_TRANSFER_BYTES_PER_S", 100_000)
 
     async def silent(_query: bytes, reader: asyncio.StreamReader):
         turn_clock(DNS_TRANSFER_IDLE_MS / 1_000)
@@ -162,7 +162,7 @@ async def test_stalled_or_slow_primary_times_out(turn_clock, monkeypatch):
 
     with failing("s, before its first record"):
         await take_messages(silent)
-    monkeypatch.setattr("aspen.limits.DNS_TRANSFER_IDLE_MS", OUTLASTS_STALL_MS)
+    monkeypatch.setattr("aspen.base.limits.DNS_TRANSFER_IDLE_MS", OUTLASTS_STALL_MS)
     with failing(r"nothing or too little for .* after 2"):
         await take_messages(trickle)
 

@@ -8,7 +8,7 @@ import dns.rrset
 import msgspec
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec import records as fields
 from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC, NSEC3, RRSIG, type_covered
 from aspen.dns.text.presentation import format_rdata
@@ -535,7 +535,7 @@ async def test_cds_and_cdnskey_timing(member):
 @each_denial
 async def test_import_during_rollover(member, monkeypatch, denial):
     member.denial = denial
-    monkeypatch.setattr("aspen.limits.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
+    monkeypatch.setattr("aspen.base.limits.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
     member.now_s -= DAY_S  # see `check`
     await member.signed()
     await trusted(member)

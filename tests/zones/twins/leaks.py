@@ -31,7 +31,7 @@ LEAKS = {
         {dns_probes.catalog_queries: "members with the key ''"},
     ),
     "the admin port takes its proxy for the client": Leak(
-        {"http.dns.doh.DohRoutes._expects_proxy": _always(False)},
+        {"nameserver.doh.DohRoutes._expects_proxy": _always(False)},
         {dns_probes.https_queries: "A 10.20.0.1"},
     ),
     "a signed parent publishes private children": Leak(
@@ -45,16 +45,16 @@ LEAKS = {
     "an unknown client passes ACLs": Leak(
         {
             "http.server.forwarded.ProxyPeer": lambda *address: address,
-            "tls.doq.ProxyPeer": lambda *address: address,
+            "nameserver.doq.ProxyPeer": lambda *address: address,
         },
         {dns_probes.https_queries: "dc1.secret-acl.lan", dns_probes.quic_queries: "dc1.secret-acl.lan"},
     ),
     "health reports give their reasons to anyone": Leak(
-        {"http.admin.health.Check.without_details": lambda check: check},
+        {"cluster.health.checks.Check.without_details": lambda check: check},
         {http_probes.public_routes: "secret-ad.lan"},
     ),
     "problems are listed for any token": Leak(
-        {"http.admin.problems._may_read_subject": _always(True)},
+        {"cluster.health.routes._may_read_subject": _always(True)},
         {http_probes.token_reads: "secret-ad.lan", http_probes.monitored_problems: "secret-ad.lan"},
     ),
     "copies and PTR records publish silently": Leak(
@@ -73,11 +73,11 @@ LEAKS = {
         },
     ),
     "a zone's token sees all queries": Leak(
-        {"queries.routes._grants": _always(None)},
+        {"nameserver.queries.routes._grants": _always(None)},
         {http_probes.query_statistics: "A 10.20.0.1"},
     ),
     "clients are named from private reverse zones": Leak(
-        {"queries.client_names.ClientNames._may_read": _always(True)},
+        {"nameserver.queries.client_names.ClientNames._may_read": _always(True)},
         {http_probes.query_statistics: "secret-client.lan"},
     ),
     "errors name private zones": Leak(

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from aspen import limits
+from aspen.base import limits
 from aspen.dns.dnssec.records import CDS, RRSIG, rrsig_key_tag
 from aspen.dns.wire.message import DNAME, NS
 from aspen.state.zones.change import unwrap

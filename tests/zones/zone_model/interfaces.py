@@ -16,8 +16,8 @@ import dns.tsig
 import dns.update
 import msgspec
 
-from aspen.api.zones import RecordChange
 from aspen.errors import ZoneError
+from aspen.node.api.zones import RecordChange
 from tests.support.cli.runner import Exit, aspen
 from tests.support.node_handle import NodeHandle
 from tests.support.state.zone_helpers import KEYRING

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import StorageError
 from aspen.state.store.renewals.rows import (
     JOURNAL_TABLE,

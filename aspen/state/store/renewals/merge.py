@@ -20,7 +20,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator
 
-from aspen import limits
+from aspen.base import limits
 from aspen.state.store.renewals.logical_packets import LogicalPackets, read_rows
 from aspen.state.store.renewals.rows import (
     AGE_KEY_BYTES,

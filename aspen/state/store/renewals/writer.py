@@ -10,7 +10,7 @@ from __future__ import annotations
 from copy import copy
 from typing import Any
 
-from aspen import limits
+from aspen.base import limits
 from aspen.errors import invariant
 from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIndex
 from aspen.state.store.renewals.merge import Merge, delete_stale_age

@@ -1,0 +1,495 @@
+"""Zone editing, imports, history, transfers, dynamic updates and secondary zones."""
+
+from typing import Final
+
+from aspen.base.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES, ZONES
+
+# --- Outgoing zone transfers ----------------------------------------------------------------------
+
+# A node serves at most `DNS_TRANSFERS` transfers concurrently. A further request waits for a free slot for up
+# to `DNS_TRANSFER_WAIT_MS`. It then gets SERVFAIL, which makes the secondary retry.
+DNS_TRANSFERS: Final = 16
+DNS_TRANSFER_WAIT_MS: Final = 5_000
+# This many further slots are only for clients that have no transfer running.
+DNS_SPARE_TRANSFERS: Final = 32
+
+# A transfer yields to the event loop after encoding this many records.
+DNS_TRANSFER_RECORDS: Final = 50
+
+# The target size of a transfer message. Compression pointers can't reach beyond this offset.
+DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
+
+# --- Incoming zone transfers ----------------------------------------------------------------------
+
+# The diffs of an IXFR may use this much memory. Beyond that, the client falls back to AXFR.
+DNS_IXFR_BYTES: Final = 32 * 1_048_576
+# The same limit for all of a node's incoming transfers together.
+DNS_IXFR_TOTAL_BYTES: Final = 4 * DNS_IXFR_BYTES
+
+# The size of the receive buffer for data that hasn't been parsed yet.
+DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
+
+# A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
+DNS_TRANSFER_SPOOL_BYTES: Final = 1_048_576
+
+# The timeout for connecting to a primary.
+DNS_TRANSFER_CONNECT_MS: Final = 5_000
+
+# A transfer fails if the primary sends nothing for this long, or sends more slowly than this on average.
+DNS_TRANSFER_IDLE_MS: Final = 15_000
+DNS_TRANSFER_BYTES_PER_S: Final = 1_000
+
+# The timeout for a whole transfer, which also applies to outgoing ones.
+DNS_TRANSFER_MS: Final = 7_200_000
+
+# --- Dynamic updates ------------------------------------------------------------------------------
+
+# A refused record is truncated to this length in the response and in the log.
+DNS_REFUSED_RECORD_CHARS: Final = 120
+
+# A node remembers this many updates, so that it doesn't apply a retransmission again.
+DNS_UPDATES_REMEMBERED: Final = 4_096
+
+# An unsigned update is remembered only briefly. It is identified only by its sender and content, so a
+# deliberate repetition would look like a retransmission.
+DNS_UPDATES_UNSIGNED_MS: Final = 15_000
+
+# A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
+DNS_UPDATES_REMEMBERED_MS: Final = 600_000
+
+# --- TSIG -----------------------------------------------------------------------------------------
+
+# The allowed lengths of a key's name and secret.
+TSIG_KEY_NAME_CHARS: Final = 253
+TSIG_SECRET_MIN_BYTES: Final = 16
+TSIG_SECRET_BYTES: Final = 512
+
+# The maximum size of a key file read from standard input.
+TSIG_FILE_BYTES: Final = 65_536
+
+# A key can have this many rules that restrict it to certain names and record types.
+TSIG_KEY_RULES: Final = 64
+
+# The name of an unknown algorithm is truncated to this length in responses and logs.
+TSIG_ALGORITHM_CHARS: Final = 64
+
+# The permitted clock difference between the signer and the verifier (RFC 8945 §10).
+TSIG_FUDGE_S: Final = 300
+
+# A transfer may have this many unsigned messages between two signed ones (RFC 8945 §5.3.1).
+TSIG_UNSIGNED: Final = 99
+
+# --- ALIAS records --------------------------------------------------------------------------------
+
+# The maximum number of ALIAS records in the cluster.
+ALIASES: Final = 20_000
+
+# Setting an ALIAS follows at most this many others to rule out a loop. A longer loop is reported as failing.
+ALIAS_LOOP_LINKS: Final = 100
+
+# Address updates for the aliases of a zone are batched into commands of about this many changes.
+ALIAS_CHANGES: Final = 1_000
+
+# After this many conflicts, an address update no longer requires the rest of its zone to be unchanged.
+ALIAS_VERSION_TRIES: Final = 3
+
+# An ALIAS copies at most this many addresses of each type from a service. By default, a BIND secondary
+# rejects a whole zone that has a larger RRset.
+ALIAS_SERVICE_ADDRESSES: Final = 100
+
+# An ALIAS copies at most this many addresses of each type from an external target.
+ALIAS_EXTERNAL_ADDRESSES: Final = 20
+
+# An external target is looked up again when its TTL has passed, within these bounds. A zone that external
+# targets have changed isn't changed by them again for the minimum time, except for new or empty aliases.
+ALIAS_LOOKUP_MIN_MS: Final = 10_000
+ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
+# A lookup counts as failed from this long after it was due until it has an answer.
+ALIAS_LOOKUP_LATE_MS: Final = 2_000
+
+# The leader looks up at most this many external targets at a time, and as many whose last lookup has failed.
+# Each node may also look up this many for waiting clients, which wait for at most the following time.
+ALIAS_LOOKUPS: Final = 16
+ALIAS_PROBE_MS: Final = 3_500
+
+# The query for a resolver's DNS64 prefixes may take this long, and its result is cached for this long.
+ALIAS_DNS64_QUERY_MS: Final = 2_000
+ALIAS_DNS64_CACHE_MS: Final = 10_000
+
+# When its target loses all addresses, an ALIAS keeps them for the zone's negative TTL, up to this maximum.
+ALIAS_GRACE_MAX_MS: Final = 3_600_000
+# For an external target, it keeps them for at least this long, which allows for a second lookup.
+ALIAS_EXTERNAL_GRACE_MIN_MS: Final = 60_000
+
+# The leader replicates its list of failing aliases at most this often, with at most this many entries.
+ALIAS_REPORT_MS: Final = 2_000
+ALIAS_REPORTED_FAILURES: Final = 50
+
+# Every node looks for changes that affect aliases at this interval. Each time, it also compares this many
+# aliases with their targets in turn.
+ALIAS_CHECK_MS: Final = 500
+ALIAS_AUDIT: Final = 10
+
+# What can change unnoticed, such as the expiry of a packet, is examined at this interval.
+ALIAS_RECHECK_MS: Final = 10_000
+
+# The leader updates the aliases of at most this many zones at a time.
+ALIAS_CONCURRENT_ZONES: Final = 128
+
+# The default TTL of an ALIAS, which caps the TTL of its addresses.
+ALIAS_TTL_S: Final = 60
+
+# --- NOTIFY ---------------------------------------------------------------------------------------
+
+# Changes within this time are coalesced into one NOTIFY.
+NOTIFY_DELAY_MS: Final = 200
+
+# At most this many NOTIFY messages await a response at any time, and as many retransmissions.
+NOTIFY_IN_FLIGHT: Final = 64
+NOTIFY_IN_FLIGHT_PER_TARGET: Final = NOTIFY_IN_FLIGHT // 2
+
+# An unanswered NOTIFY is retransmitted with exponential backoff (RFC 1996 §3.6).
+NOTIFY_RETRY_MIN_MS: Final = 1_000
+NOTIFY_RETRY_MAX_MS: Final = 60_000
+NOTIFY_TRIES: Final = 8
+
+# Incoming NOTIFY messages for a zone within this time are recorded as one.
+NOTIFY_RECORD_DELAY_MS: Final = 50
+
+# The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
+NOTIFY_RECORD_INTERVAL_MS: Final = 500
+
+# --- dyndns2 --------------------------------------------------------------------------------------
+
+# One request to /nic/update can update this many names.
+DYNDNS_NAMES: Final = 20
+
+# The maximum size of the form in a POST request.
+DYNDNS_BODY_BYTES: Final = 8_192
+
+# The rate limit for requests from one client address.
+DYNDNS_PER_S: Final = 2
+DYNDNS_BURST: Final = 60
+
+# The TTL of the address records that such a request sets.
+DYNDNS_TTL_S: Final = 60
+
+# --- Editing --------------------------------------------------------------------------------------
+
+# The default TTL of a zone's records.
+ZONE_TTL_DEFAULT_S: Final = 3_600
+
+# A change with more records than this is parsed in a thread.
+ZONE_BATCH_RECORDS: Final = 100
+
+# One edit command can contain this many changes, which take about half a second to apply.
+ZONE_EDIT_CHANGES: Final = 15_000
+
+# A signed change or an IXFR diff can contain this many records, which take about half a second to apply.
+ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
+
+# Maximum total size of the stored records of all names that one command changes.
+ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
+
+# A change that doesn't fit in one command is applied by rewriting the whole zone. Only zones of up to
+# `ZONE_REWRITE_RECORDS` records can be rewritten.
+ZONE_REWRITE_RECORDS: Final = 100_000
+
+# A change that conflicts with concurrent ones is retried for this long, but attempted at least this often.
+ZONE_CONFLICT_RETRY_MS: Final = 30_000
+ZONE_CONFLICT_TRIES: Final = 3
+# The random backoff after a conflict is at first up to this long. That bound doubles each time.
+ZONE_CONFLICT_BACKOFF_MS: Final = 5
+ZONE_CONFLICT_BACKOFF_MAX_MS: Final = 160
+
+# A dry run lists this many changed RRsets, and only counts the rest.
+DRY_RUN_RRSETS: Final = 1_000
+
+# The maximum size of a zone or a set of changes sent to the PowerDNS-compatible API.
+POWERDNS_BODY_BYTES: Final = 4 * 1_048_576
+# When that API creates a secondary zone, it waits this long for the first transfer, and checks this often.
+POWERDNS_TRANSFER_WAIT_MS: Final = 3_000
+POWERDNS_TRANSFER_CHECK_MS: Final = 20
+# Until the first transfer of such a zone succeeds, it is retried at this interval.
+ZONE_FIRST_TRANSFER_RETRY_S: Final = 30
+
+# A node caches this many parsed transfer and update ACLs.
+ZONE_ACLS_CACHED: Final = 1_024
+
+# --- Imports --------------------------------------------------------------------------------------
+
+# An import uploads its records to a staging area (a *stage*) in chunks, with one Raft command per chunk.
+
+# The maximum size of an uploaded zone file or an incoming transfer.
+ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
+
+# An upload fails if the client sends no data for this long.
+ZONE_IMPORT_IDLE_MS: Final = 60_000
+
+# While an import is being signed, empty chunks are sent at this interval so that its stage doesn't expire.
+ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
+
+# If a chunk's outcome is unknown or there is no leader, the chunk is retried this many times, with this
+# delay.
+ZONE_STAGE_RETRIES: Final = 20
+ZONE_STAGE_RETRY_MS: Final = 250
+
+# At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
+ZONE_COLLECT_MS: Final = 1_000
+
+# An import yields to the event loop after parsing this many bytes or records.
+ZONE_FILE_BATCH_BYTES: Final = 4_096
+ZONE_FILE_BATCH_RECORDS: Final = 64
+
+# The maximum size of one entry in a zone file, including its comments and line breaks.
+ZONE_FILE_ENTRY_BYTES: Final = 262_144
+
+# One $GENERATE directive can produce this many records.
+ZONE_FILE_GENERATED_RECORDS: Final = 1_000_000
+
+# The maximum nesting depth of $INCLUDE directives.
+ZONE_FILE_INCLUDE_DEPTH: Final = 16
+
+# An import stops after this many errors.
+ZONE_FILE_ERRORS: Final = 50
+
+# An import lists this many warnings, and only counts the rest.
+ZONE_FILE_WARNINGS: Final = 50
+
+# --- Listing and search ---------------------------------------------------------------------------
+
+# One response lists at most this many zones, or names of a zone.
+ZONE_PAGE: Final = 1_000
+
+# A page of records ends once it has this many records. The records of one name are never split across pages.
+ZONE_PAGE_RECORDS: Final = 20_000
+
+# A page of records or of history entries also ends once its JSON has this size.
+ZONE_PAGE_BYTES: Final = 2 * 1_048_576
+
+# Long loops over zones, names or RRsets yield to the event loop after this many items.
+ZONE_SLICE: Final = 50
+
+# An export yields to the event loop after this many lines, or once they have this total length.
+ZONE_EXPORT_LINES: Final = 50
+ZONE_EXPORT_CHARS: Final = 65_536
+
+# `aspen zone show` prints at most this many records.
+ZONE_SHOWN_RECORDS: Final = 100
+
+# The timeout for a search of zones, including the time spent queued behind other searches.
+ZONE_SEARCH_MS: Final = 10_000
+# The search for a removed member's addresses is shorter, so that the client still gets the response.
+REMOVAL_SEARCH_MS: Final = 5_000
+
+# The maximum number of results of a zone search, and the maximum length of its pattern.
+ZONE_SEARCH_RESULTS: Final = 10_000
+ZONE_SEARCH_CHARS: Final = 255
+
+# The results of a search in the PowerDNS API may have this share of the available memory, or at least this
+# size. Building the response takes several times as much.
+ZONE_SEARCH_MEMORY_SHARE: Final = 1 / 16
+ZONE_SEARCH_BYTES: Final = 8 * 1_048_576
+
+# /v1/search returns up to this many hits of each kind.
+SEARCH_HITS: Final = 200
+
+# /v1/search spends at most this long on each of services, key-value entries and pkarr packets.
+SEARCH_SCAN_MS: Final = 3_000
+
+# The values in its results are truncated to this length.
+SEARCH_VALUE_CHARS: Final = 200
+
+# --- Zone checks ----------------------------------------------------------------------------------
+
+# The timeout for checking a whole zone.
+ZONE_CHECK_MS: Final = 600_000
+
+# A check yields to the event loop after this many names.
+ZONE_CHECK_NAMES: Final = 5
+
+# A check lists at most this many findings of each severity.
+ZONE_CHECK_FINDINGS: Final = 200
+
+# An imported zone with up to this many records is checked automatically, which takes about 2 seconds.
+ZONE_AUTO_CHECK_RECORDS: Final = 100_000
+
+# The review of a change stops after about this many names and rules, which take a few seconds.
+REVIEW_STEPS: Final = 50_000
+
+# An edit searches this many names of a zone's variants for records that depend on it. A dry run searches
+# `ZONE_AUTO_CHECK_RECORDS`.
+REVIEW_EDIT_SCANNED_NAMES: Final = 1_000
+
+# A change of a view lists this many findings of each rule, because it may affect all zones alike.
+REVIEW_VIEW_FINDINGS: Final = 5
+
+# The requests of a plan can have this many bytes together. The commands that they cause, which include
+# signatures, take up to eight times their size in the node's memory.
+PLAN_REQUEST_BYTES: Final = 64 * 1_048_576
+PLAN_STORED_BYTES: Final = 64 * 1_048_576
+
+# A plan may take this long, including the wait for other plans.
+PLAN_MS: Final = 900_000
+
+# Record data is truncated to this length in a finding.
+ZONE_CHECK_DATA_CHARS: Final = 120
+
+# A check caches the address lookups of this many host names.
+ZONE_CHECK_TARGETS: Final = 4_096
+
+# --- Secondary zones ------------------------------------------------------------------------------
+
+# This many healthy zones can be refreshed concurrently. Zones whose last refresh failed have a separate pool
+# of the same size.
+ZONE_REFRESHES: Final = 128
+# Zones that have the same primaries can take this many slots of a pool.
+ZONE_REFRESHES_PER_PRIMARY: Final = ZONE_REFRESHES // 2
+
+# To avoid bursts, a new refresh must also take one of its pool's *start slots*. It releases the slot when it
+# finishes, or after `ZONE_REFRESH_START_MS` if it is slow. Most refreshes finish within that time.
+ZONE_REFRESH_START_SLOTS: Final = 16
+ZONE_REFRESH_START_MS: Final = 1_000
+
+# This many full transfers can be stored concurrently. Small and large zones each have a pool of this size.
+ZONE_REFRESH_AXFR_SLOTS: Final = 2
+
+# A transfer is stored only while this share of the disk and of the LMDB map is free, or this many bytes.
+ZONE_TRANSFER_RESERVE_PERCENT: Final = 1
+ZONE_TRANSFER_RESERVE_BYTES: Final = 256 * 1_048_576
+
+# The health check reports a zone that hasn't been refreshed for its SOA REFRESH + RETRY plus this margin.
+ZONE_REFRESH_LATE_MS: Final = 30_000
+
+# If a refresh fails after more than `ZONE_REFRESH_LONG_MS`, the zone backs off for a multiple of the time
+# that it took, up to a maximum.
+ZONE_REFRESH_LONG_MS: Final = 5_000
+ZONE_REFRESH_BACKOFF_FACTOR: Final = 3
+ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
+
+# The minimum interval between scheduled refreshes, regardless of the SOA timers.
+ZONE_REFRESH_MIN_S: Final = 2
+
+# After the replicated state changes, the scan for zones that are due for a refresh is delayed by this long.
+# One scan then covers several changes.
+ZONE_REFRESH_DELAY_MS: Final = 50
+
+# After scanning all zones, sleep for this multiple of the scan's duration.
+ZONE_SCAN_IDLE_FACTOR: Final = 10
+
+# The delay before retrying a refresh that failed because of this cluster rather than the primary.
+ZONE_REFRESH_RETRY_MS: Final = 1_000
+
+# The metrics report the age of at most this many secondary zones: those that were refreshed least recently.
+METRICS_SECONDARY_ZONES: Final = 100
+
+# --- The catalog zone -----------------------------------------------------------------------------
+
+# At this interval, the leader checks whether the catalog needs updating.
+CATALOG_CHECK_MS: Final = 500
+
+# One command adds or removes at most this many member zones.
+CATALOG_CHANGES: Final = 1_000
+
+# --- Consumed catalog zones -----------------------------------------------------------------------
+
+# The cluster can consume this many catalogs.
+CATALOGS_CONSUMED: Final = 16
+
+# A catalog with more members or records is treated as broken.
+CATALOG_MEMBERS: Final = 9_000
+CATALOG_RECORDS: Final = 100_000
+
+# Catalogs add no members once the cluster has this many zones. The rest of `ZONES` is left to operators.
+CATALOG_ZONES: Final = 9_500
+
+# These replace `ZONE_TRANSFER_RESERVE_PERCENT` and `ZONE_TRANSFER_RESERVE_BYTES` for members.
+CATALOG_RESERVE_PERCENT: Final = 10
+CATALOG_RESERVE_BYTES: Final = 4 * 1024**3
+
+# Each catalog transfers this many new members concurrently, and retries as many. Of the completed transfers
+# of all catalogs, `CATALOG_AXFR_SLOTS` are stored concurrently.
+CATALOG_TRANSFERS: Final = 8
+CATALOG_TRANSFERS_IN_ALL: Final = 64
+CATALOG_AXFR_SLOTS: Final = 1
+
+# If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
+CATALOG_MASS_REMOVAL: Final = 5
+
+# The leader deletes this many members before it reads their catalog again.
+CATALOG_REMOVALS: Final = 100
+
+# The status of a catalog has details about this many members.
+CATALOG_NOTES: Final = 50
+
+# --- History and undo -----------------------------------------------------------------------------
+
+# History entries are retained for this long.
+HISTORY_MS: Final = 90 * 86_400_000
+
+# The size limits of one zone's history. They leave room for several changes of the maximum size. A history
+# may exceed them in order to retain a zone import or zone deletion from the last week.
+HISTORY_ZONE_ENTRIES: Final = 10_000
+HISTORY_ZONE_BYTES: Final = 16 * 1_048_576
+
+# The size limit of all zones' histories together.
+HISTORY_BYTES: Final = 512 * 1_048_576
+
+# Copies of replaced and deleted zones are retained for this long, up to this many records in total. The total
+# is enough for one zone of the maximum size.
+HISTORY_COPY_RETENTION_MS: Final = 7 * 86_400_000
+HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
+
+# The leader enforces these limits at this interval.
+HISTORY_CHECK_MS: Final = 60_000
+
+# Each check deletes at most this many attributes of zones that can no longer be restored.
+HISTORY_ORPHANED_ATTRIBUTES: Final = 500
+
+# One command removes at most this many entries.
+HISTORY_TRIM_ENTRIES: Final = 2_000
+
+# One response lists this many history entries. For each, it shows up to this many removed and added records.
+HISTORY_PAGE: Final = 100
+HISTORY_SHOWN_RECORDS: Final = 100
+
+# The removed records of an entry are cut off once their JSON has this size, and so are the added records.
+HISTORY_SHOWN_BYTES: Final = 4 * 1_048_576
+
+# `aspen zone log` truncates a change's records to this width.
+HISTORY_ROW_CHARS: Final = 80
+
+# A variant can store this many records and absent marks. An import computes them in memory.
+VARIANT_RECORDS: Final = 250_000
+
+# The changes to a variant travel in the command itself if they have at most this many names and bytes.
+# Otherwise the whole variant is uploaded in chunks.
+VARIANT_INLINE_NAMES: Final = 4_000
+VARIANT_INLINE_BYTES: Final = 500_000
+
+# If the signatures for such changes are larger than this, all signatures of the variant are uploaded.
+VARIANT_INLINE_DNSSEC_BYTES: Final = 2_000_000
+
+# When a whole zone is signed, the signatures of this many variants are uploaded early even if they would fit
+# in the command, provided that each has more than this many names.
+VARIANT_EARLY_STAGES: Final = 4
+VARIANT_EARLY_STAGE_NAMES: Final = 200
+
+# A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
+VARIANT_IXFR_RECORDS: Final = 20_000
+
+# Whether a name exists in a view can depend on many hidden names below it. Each process remembers this many
+# results for which it had to skip at least `VARIANT_LONG_SEARCH_NAMES` of them.
+VARIANT_LONG_SEARCHES: Final = 4_096
+VARIANT_LONG_SEARCH_NAMES: Final = 4
+
+# Each process keeps this many NSEC or NSEC3 records of variants decoded, for signed negative answers.
+VARIANT_CACHED_NSECS: Final = 4_096
+
+# These relations must hold however the values above are tuned.
+assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
+assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
+# Each transfer in the three AXFR pools uses up to three stages (records, signatures and NSEC3). A stage must
+# remain for imports.
+assert 3 * (2 * ZONE_REFRESH_AXFR_SLOTS + CATALOG_AXFR_SLOTS) < ZONE_STAGES
+assert CATALOG_MEMBERS < CATALOG_ZONES < ZONES

@@ -1,1 +1,0 @@
-"""Routes for operators: health, metrics, cluster administration, backups and the dashboard."""

@@ -1,1 +1,0 @@
-"""DNS over HTTPS (RFC 8484) and DNS as JSON."""

@@ -1,1 +1,0 @@
-"""Logging, request tracing, metrics and profiling."""

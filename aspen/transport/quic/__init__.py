@@ -1,0 +1,1 @@
+"""Runs aioquic, for the connections between members and for DNS over QUIC."""
