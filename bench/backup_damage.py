@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from aspen.base.limits import BACKUP_READ_BYTES
+from aspen.cluster.offline import BACKUP_READ_BYTES
 from aspen.state.store.backup_format import Decoder
 
 PLACES = 20

@@ -18,6 +18,7 @@ import time
 from collections.abc import Awaitable, Callable, Container, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Final
 
 import structlog
 
@@ -26,6 +27,9 @@ from aspen.base.tasks import Tasks
 from aspen.errors import AspenError, InvariantViolation
 
 log = structlog.get_logger("aspen.services.housekeeping")
+
+# This many slow items of a task don't count towards its concurrency.
+WORK_SLOW_ITEMS: Final = 8
 
 
 LogError = Callable[[str, str], object]
@@ -194,7 +198,7 @@ class Backlog[Item: Hashable]:
 
     async def _wait_for_slot(self, concurrency: int) -> bool:
         return await self._wait_until(
-            lambda: len(self._running) < concurrency + min(len(self._slow), limits.WORK_SLOW_ITEMS)
+            lambda: len(self._running) < concurrency + min(len(self._slow), WORK_SLOW_ITEMS)
         )
 
     async def _wait_for_quick_attempts(self) -> None:

@@ -9,17 +9,15 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterable
 from contextlib import asynccontextmanager, suppress
 from itertools import islice
-from typing import Any, Self
+from typing import Any, Final, Self
 from weakref import WeakValueDictionary
 
-from aspen.base.limits import (
-    PACE_IDLE_SHARE,
-    PACE_IDLE_US,
-    PACE_MAX_SLEEP_MS,
-    PACE_SAVED_MS,
-    PACE_SLICE_MS,
-    SHUTDOWN_POLL_MS,
-)
+from aspen.base.limits import PACE_IDLE_US, PACE_MAX_SLEEP_MS, PACE_SAVED_MS, PACE_SLICE_MS
+
+# A listener that is waiting for its requests checks them at this interval.
+_SHUTDOWN_POLL_MS: Final = 10
+# A process that has nothing to do uses the CPU for less than this share of a sleep, mainly to wake up.
+_PACE_IDLE_SHARE: Final = 0.25
 
 
 class Tasks:
@@ -75,7 +73,7 @@ async def wait_at_most(work: Awaitable[object], timeout_ms: int) -> bool:
 async def poll_until(condition: Callable[[], bool]) -> None:
     """Poll a condition during shutdown, which spares the paths of all requests from signalling it."""
     while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(SHUTDOWN_POLL_MS / 1_000)
+        await asyncio.sleep(_SHUTDOWN_POLL_MS / 1_000)
 
 
 async def readable(sock: socket.socket) -> None:
@@ -144,7 +142,7 @@ class OtherWork:
         """Sleep, and return True if the process has worked meanwhile."""
         cpu_before_s = time.process_time()
         await asyncio.sleep(seconds)
-        return time.process_time() - cpu_before_s > seconds * PACE_IDLE_SHARE
+        return time.process_time() - cpu_before_s > seconds * _PACE_IDLE_SHARE
 
     def watch_threads(self) -> None:
         """Watch until the task next waits. A thread that runs after that may well be working for the task."""

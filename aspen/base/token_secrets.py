@@ -10,18 +10,23 @@ import re
 from itertools import pairwise
 from typing import Final
 
-from aspen.base.limits import TOKEN_SECRET_MAX_CHARS, TOKEN_SECRET_MIN_CHARS
 from aspen.base.z32 import KEY_CHARS
 from aspen.errors import FieldError
 
-SECRET_FORMAT: Final = re.compile(rf"[A-Za-z0-9_+/=-]{{{TOKEN_SECRET_MIN_CHARS},{TOKEN_SECRET_MAX_CHARS}}}")
+# Minimum length of a token secret that the user supplies. In hex, this is 128 bits.
+_TOKEN_SECRET_MIN_CHARS: Final = 32
+# Maximum length of a token secret that the user supplies.
+_TOKEN_SECRET_MAX_CHARS: Final = 128
+
+
+SECRET_FORMAT: Final = re.compile(rf"[A-Za-z0-9_+/=-]{{{_TOKEN_SECRET_MIN_CHARS},{_TOKEN_SECRET_MAX_CHARS}}}")
 _WORDS: Final = re.compile(r"([A-Z]?[a-z]+[_-]){3,}[A-Z]?[a-z]*\d*|[a-z]*[g-z][a-z]*\d*|\d{,38}")
 """Matches words, and numbers of less than 128 bits."""
 _MIN_CHARACTERS: Final = 7
 _MIN_PAIRS: Final = 18
 _MIN_STEPS: Final = 9
 _ADVICE: Final = "generate one with `openssl rand -hex 32`"
-_LONG_SEGMENT: Final = re.compile(rf"(\bhttps?://[^/\s]*)|(?<=/)[^/\s]{{{TOKEN_SECRET_MIN_CHARS},}}")
+_LONG_SEGMENT: Final = re.compile(rf"(\bhttps?://[^/\s]*)|(?<=/)[^/\s]{{{_TOKEN_SECRET_MIN_CHARS},}}")
 """The first group skips the host of a URL."""
 _PUBLIC_KEY: Final = re.compile(rf"[13-9a-km-uw-z]{{{KEY_CHARS}}}")
 
@@ -47,7 +52,7 @@ def parse_secret(name: str, text: str) -> str:
     if not SECRET_FORMAT.fullmatch(secret):
         raise FieldError(
             "secret",
-            f"a token's secret must be {TOKEN_SECRET_MIN_CHARS} to {TOKEN_SECRET_MAX_CHARS} characters of "
+            f"a token's secret must be {_TOKEN_SECRET_MIN_CHARS} to {_TOKEN_SECRET_MAX_CHARS} characters of "
             f"hex or base64: {_ADVICE}",
         )
     pairs = set(pairwise(secret.encode()))

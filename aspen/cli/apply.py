@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from aspen.base.limits import APPLY_PROGRESS_MS, APPLY_SHOWN_LINES
 from aspen.cli.command import argument, option
 from aspen.cli.common import Nodes, printable, warn
 from aspen.cli.dry_run import DryRun
@@ -18,6 +17,12 @@ from aspen.errors import InputError
 
 if TYPE_CHECKING:
     from aspen.apply import ApplyReport
+
+# A terminal shows this many lines of each step.
+_APPLY_SHOWN_LINES: Final = 50
+# The interval between progress messages.
+_APPLY_PROGRESS_MS: Final = 2_000
+
 
 _COLORS: Final = {"+": "green", "-": "red"}
 
@@ -142,7 +147,7 @@ def _print_plan(nodes: Nodes, plan: ApplyReport) -> None:
     nodes.note(f"Cluster: {plan.cluster}\n")
     for change in plan.changes:
         typer.secho(printable(str(change)), bold=True)
-        shown = change.diff[:APPLY_SHOWN_LINES] if sys.stdout.isatty() else change.diff
+        shown = change.diff[:_APPLY_SHOWN_LINES] if sys.stdout.isatty() else change.diff
         for line in shown:
             typer.secho(printable(line), fg=_COLORS[line[0]])
         if len(shown) < len(change.diff):
@@ -151,7 +156,7 @@ def _print_plan(nodes: Nodes, plan: ApplyReport) -> None:
     if plan.changes:
         nodes.note(f"Records: {plan.totals.records}. Other objects: {plan.totals.objects}.")
     if plan.unlisted:
-        listed = plan.unlisted[:APPLY_SHOWN_LINES]
+        listed = plan.unlisted[:_APPLY_SHOWN_LINES]
         more = f", and {len(plan.unlisted) - len(listed)} more" if len(listed) < len(plan.unlisted) else ""
         nodes.note(printable(f"Not in dns.toml, and kept without --prune: {', '.join(listed)}{more}"))
     if plan.missing_secrets:
@@ -177,6 +182,6 @@ class _Progress:
         self._last_s = time.monotonic()
 
     def __call__(self, activity: str, done: int, total: int) -> None:
-        if time.monotonic() - self._last_s >= APPLY_PROGRESS_MS / 1_000:
+        if time.monotonic() - self._last_s >= _APPLY_PROGRESS_MS / 1_000:
             self._last_s = time.monotonic()
             self._nodes.note(f"[{done}/{total}] {activity}")

@@ -34,6 +34,10 @@ from aspen.errors import InputError
 from aspen.operations.check_grammar import parse_check
 from aspen.operations.registry import ServiceInstance, parse_service, validate_instance
 
+# The request body of a check in such a file may have this size, which fits into one frame of HTTP/2.
+_CHECK_REQUEST_BYTES: Final = 16_384
+
+
 _Count = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 # These are Consul's values.
@@ -370,6 +374,6 @@ def _build_http_options(check: _Fields) -> HttpOptions:
     for name in ("Connection", "Content-Length", "Transfer-Encoding"):  # The probe frames its own request.
         headers.pop(name, None)
     body = check.text("body").encode(errors="replace")
-    if len(body) > limits.CHECK_REQUEST_BYTES:
-        raise InputError(f"its body is longer than {limits.CHECK_REQUEST_BYTES} bytes")
+    if len(body) > _CHECK_REQUEST_BYTES:
+        raise InputError(f"its body is longer than {_CHECK_REQUEST_BYTES} bytes")
     return HttpOptions(not check.get("disable_redirects", bool, False), method, tuple(headers.items()), body)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.base.files import read_text
-from aspen.base.limits import MIGRATE_ZONE_LIST_BYTES, TSIG_FILE_BYTES
+from aspen.base.limits import TSIG_FILE_BYTES
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import Nodes, print_table, printable, read_stdin
 from aspen.cli.dry_run import DryRun
@@ -27,6 +27,10 @@ if TYPE_CHECKING:
     from aspen.client import NodeClient
     from aspen.migrate import MigrationReport, ServerDescription, ViewReport, ZoneReport
     from aspen.tools.migrate.core.description import Progress
+
+# The maximum size of a file that lists zones.
+_MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
+
 
 app = Group("Move a whole BIND, PowerDNS, Knot, NSD or iroh-dns-server into the cluster.")
 
@@ -171,7 +175,7 @@ def _read_zone_list(file: Path) -> Iterator[str]:
     """Yield the zones in a file that may also have blank lines and `#` comments."""
     from aspen.dns.zones.record_input import apex_from_text
 
-    for number, line in enumerate(_read_text(file, MIGRATE_ZONE_LIST_BYTES).splitlines(), 1):
+    for number, line in enumerate(_read_text(file, _MIGRATE_ZONE_LIST_BYTES).splitlines(), 1):
         words = line.partition("#")[0].split()
         if not words:
             continue

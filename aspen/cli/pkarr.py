@@ -16,12 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 from aspen import errors
 from aspen.base.decoding import NotText, decode_text
-from aspen.base.limits import (
-    DHT_LIBTORRENT_MESSAGE_BYTES,
-    PKARR_COMMAND_RETRY_MS,
-    PKARR_RECORD_FILE_BYTES,
-    PKARR_RETENTION_MS,
-)
+from aspen.base.limits import PKARR_RECORD_FILE_BYTES, PKARR_RETENTION_MS
 from aspen.base.z32 import encode_key
 from aspen.cli.command import Group, Options, argument, option
 from aspen.cli.common import Nodes, Output, print_json, printable, warn
@@ -37,6 +32,12 @@ if TYPE_CHECKING:
     from aspen.pkarr.client import ResolvedKey
     from aspen.pkarr.core.explain import Field
     from aspen.pkarr.core.packet import SignedPacket
+
+# After a failure, `aspen pkarr publish --every` tries again within this time.
+_PKARR_COMMAND_RETRY_MS: Final = 30_000
+# libtorrent nodes reject a packet with a larger DNS message, because they count its length prefix too.
+_DHT_LIBTORRENT_MESSAGE_BYTES: Final = 996
+
 
 SignPacket = Callable[[int], "SignedPacket"]
 """Signs a packet. The argument is the timestamp of the stored packet, in microseconds. The new packet is
@@ -176,10 +177,10 @@ def publish_to_remotes(remotes: RemoteOptions, sign: SignPacket, output: Output)
     results = [{"name": name, "published": not reason, "reason": reason} for name, reason in problems.items()]
     lines = [packet.z32, *(f"{name}: {reason or 'published'}" for name, reason in problems.items())]
     output.show({**_packet_json(packet), "places": results}, "\n".join(lines))
-    if remotes.uses_dht and len(packet.message) > DHT_LIBTORRENT_MESSAGE_BYTES:
+    if remotes.uses_dht and len(packet.message) > _DHT_LIBTORRENT_MESSAGE_BYTES:
         warn(
             f"the records take {len(packet.message)} bytes, and DHT nodes that run libtorrent store at most "
-            f"{DHT_LIBTORRENT_MESSAGE_BYTES}"
+            f"{_DHT_LIBTORRENT_MESSAGE_BYTES}"
         )
     if any(problems.values()):
         raise SystemExit(Exit.FAILED)
@@ -220,7 +221,7 @@ def _keep_publishing(
         except errors.InputError as error:
             warn(f"{error}; keeping the previous records")
         if problems := _republish(remotes, nodes, sign):
-            delay_s = min(every_s, PKARR_COMMAND_RETRY_MS / 1_000)
+            delay_s = min(every_s, _PKARR_COMMAND_RETRY_MS / 1_000)
             warn(f"{problems}; trying again in {delay_s:g} s")
         else:
             delay_s = every_s

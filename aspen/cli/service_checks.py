@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 
 from aspen.base import limits
 from aspen.cli.command import argument, option
@@ -28,6 +28,12 @@ if TYPE_CHECKING:
     from aspen.client.zones import NodeZones
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
     from aspen.operations.registry import ListedInstance
+
+# While it waits for the first results, `aspen service check` updates its progress bar at this interval.
+CHECK_PROGRESS_MS: Final = 500
+# A message names at most this many addresses.
+_CHECK_LISTED_ADDRESSES: Final = 10
+
 
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain letters, digits, - and _.")]
 
@@ -247,7 +253,7 @@ async def _wait_for_results(output: Output, services: Services, written: CheckWr
     shown = 0
     with progress("addresses checked:", total) as advance:
         while True:
-            status = await services.check_status(written.service, wait_ms=limits.CHECK_PROGRESS_MS)
+            status = await services.check_status(written.service, wait_ms=CHECK_PROGRESS_MS)
             reported = sum(map(_has_majority_reported, status.addresses))
             advance(reported - shown, reported)
             shown = reported
@@ -263,9 +269,9 @@ def _warn_about_problems(status: CheckStatus) -> None:
     if not status.settled:
         warn(f"some results are still outstanding; see `aspen service list {status.service}` later")
     problems = [address for address in status.addresses if address.state != "passing"]
-    for address in problems[: limits.CHECK_LISTED_ADDRESSES]:
+    for address in problems[:_CHECK_LISTED_ADDRESSES]:
         warn(_describe_problem(address))
-    if len(problems) > limits.CHECK_LISTED_ADDRESSES:
+    if len(problems) > _CHECK_LISTED_ADDRESSES:
         warn(f"{len(problems)} addresses don't pass; see `aspen service list {status.service}`")
     if drained := [address.address for address in status.addresses if address.drained]:
         command = f"aspen service undrain {status.service} {drained[0]}"
@@ -357,8 +363,8 @@ def _describe_failover_time(config: CheckConfig, failover_ms: int) -> str:
 
 
 def _list_addresses(addresses: Sequence[str]) -> str:
-    listed = ", ".join(addresses[: limits.CHECK_LISTED_ADDRESSES])
-    omitted = len(addresses) - limits.CHECK_LISTED_ADDRESSES
+    listed = ", ".join(addresses[:_CHECK_LISTED_ADDRESSES])
+    omitted = len(addresses) - _CHECK_LISTED_ADDRESSES
     return f"{listed} and {omitted} more" if omitted > 0 else listed
 
 

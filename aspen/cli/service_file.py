@@ -17,8 +17,8 @@ import os
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
-from aspen.base import limits
 from aspen.base.systemd import ServiceManager
 from aspen.cli.common import Output, printable, warn
 from aspen.cli.consul_files import Definition, Definitions, Key
@@ -26,6 +26,9 @@ from aspen.cli.service_status import Reporter
 from aspen.client.services import Services
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
 from aspen.operations.registry import ListedInstance
+
+# After an error, it tries to register an instance again at this interval.
+_CHECK_FILE_RETRY_MS: Final = 2_000
 
 
 @dataclass(eq=False)
@@ -171,7 +174,7 @@ class FileRegistration:
                 last_code = error.code
                 if not isinstance(error, ClientUnavailable | ClientOutcomeUnknown):
                     self._settle(instance)
-            await asyncio.sleep(limits.CHECK_FILE_RETRY_MS / 1_000)
+            await asyncio.sleep(_CHECK_FILE_RETRY_MS / 1_000)
 
 
 def _end(instance: _Instance) -> None:

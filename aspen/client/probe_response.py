@@ -16,6 +16,10 @@ from typing import Final, NamedTuple
 
 from aspen.base import limits
 
+# It yields to the event loop after this many lines of a response.
+_CHECK_BATCH_LINES: Final = 200
+
+
 _STATUS_LINE: Final = re.compile(rb"HTTP/\d(?:\.\d)?\s+(\d{3})(?!\d)", re.IGNORECASE)
 _CHUNK_SIZE: Final = re.compile(rb"\s*([0-9a-fA-F]+)")
 _CONTENT_LENGTH: Final = re.compile(rb"\+?0*(\d{1,19})")
@@ -130,7 +134,7 @@ class ResponseReader(asyncio.Protocol):
     async def _read_line(self) -> bytes:
         """Return a line with its ending. At the end of the response, return whatever is left."""
         self._line_count += 1
-        if self._line_count % limits.CHECK_BATCH_LINES == 0:
+        if self._line_count % _CHECK_BATCH_LINES == 0:
             await asyncio.sleep(0)
         searched = 0
         while (end := self._buffer.find(b"\n", searched)) < 0:

@@ -35,10 +35,21 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection, Sequence
 from statistics import median_low
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aspen.base import limits
 from aspen.raft.core.ports import Clock
+
+# The last reading from an unreachable member stays valid for this long.
+CLOCK_READING_TTL_MS: Final = 3_600_000
+# A reading that disagrees with the cluster's time stays valid only for this long.
+CLOCK_OUTLIER_TTL_MS: Final = 10_000
+# If the clock at startup is more than this ahead of the saved time, it is treated as having jumped.
+_CLOCK_DOWNTIME_MS: Final = 2 * limits.CLOCK_SAVE_MS
+# Maximum number of forward clock jumps that are recorded. To stay within it, the oldest two are merged.
+CLOCK_JUMPS: Final = 64
+# Key rollovers pause for at most this long after a forward jump.
+CLOCK_SETTLE_MS: Final = 86_400_000
 
 
 class Jump(NamedTuple):
@@ -97,7 +108,7 @@ class ClusterClock:
         self.offset_ms = self._system_offset_ms - self.skew_ms
         """`wall_ms` minus the monotonic clock."""
         self._forget_jumps_after(now_ms)
-        if last_seen_ms and now_ms - last_seen_ms > limits.CLOCK_DOWNTIME_MS:
+        if last_seen_ms and now_ms - last_seen_ms > _CLOCK_DOWNTIME_MS:
             self._record_jump(Jump(last_seen_ms, now_ms))
 
     # --- the time ---------------------------------------------------------------------------------
@@ -134,7 +145,7 @@ class ClusterClock:
         now_ms = self.wall_ms()
         for jump in self.jumps:
             skipped_ms = jump.to_ms - jump.from_ms
-            is_recent = now_ms - jump.to_ms < min(skipped_ms, limits.CLOCK_SETTLE_MS)
+            is_recent = now_ms - jump.to_ms < min(skipped_ms, CLOCK_SETTLE_MS)
             if skipped_ms > tolerated_ms and is_recent:
                 return False
         return self.uncertainty_ms <= tolerated_ms and not self.needs_confirmation
@@ -201,8 +212,8 @@ class ClusterClock:
         majority's time. Other readings expire quickly, so that a dead member's wrong clock is soon forgotten.
         """
         if not reading.is_held and clocks_agree(reading.offset_ms, self.offset_ms):
-            return limits.CLOCK_READING_TTL_MS
-        return limits.CLOCK_OUTLIER_TTL_MS
+            return CLOCK_READING_TTL_MS
+        return CLOCK_OUTLIER_TTL_MS
 
     def adopt(self, jumps: Sequence[Jump]) -> None:
         """Merge in the jumps from the cluster's replicated settings."""
@@ -282,7 +293,7 @@ class ClusterClock:
     def _continues_last_run(self, offset_ms: int) -> bool:
         """Return True if a clock with this offset puts our startup shortly after the last saved time."""
         downtime_ms = offset_ms - self._last_run_offset_ms
-        return -limits.CLOCK_TOLERANCE_MS < downtime_ms <= limits.CLOCK_DOWNTIME_MS
+        return -limits.CLOCK_TOLERANCE_MS < downtime_ms <= _CLOCK_DOWNTIME_MS
 
     def _on_step(self, from_ms: int, to_ms: int) -> None:
         self.steps += 1
@@ -313,7 +324,7 @@ def _merge_jumps(jumps: Sequence[Jump]) -> tuple[Jump, ...]:
             merged[-1] = Jump(merged[-1].from_ms, max(merged[-1].to_ms, jump.to_ms))
         else:
             merged.append(jump)
-    while len(merged) > limits.CLOCK_JUMPS:
+    while len(merged) > CLOCK_JUMPS:
         merged[:2] = [Jump(merged[0].from_ms, merged[1].to_ms)]
     return tuple(merged)
 

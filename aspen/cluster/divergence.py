@@ -28,6 +28,9 @@ from aspen.state.commands import Checkpoint
 
 log = structlog.get_logger("aspen.check")
 
+# The leader tests at this interval whether the next check is due.
+_HASH_CHECK_POLL_MS: Final = 500
+
 
 class Divergence:
     """The verdicts of the state hash checks that this node has seen."""
@@ -171,7 +174,7 @@ class PeriodicHashCheck:
     """
 
     name: Final = "state hash check"
-    interval_ms: Final = limits.HASH_CHECK_POLL_MS
+    interval_ms: Final = _HASH_CHECK_POLL_MS
 
     def __init__(
         self, proposer: ClusterProposer, hashes: LocalHashes, divergence: Divergence, period_ms: int

@@ -29,6 +29,10 @@ from aspen.state.zones.reader import LmdbZones
 
 log = structlog.get_logger("aspen.services.housekeeping")
 
+# At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
+_ZONE_COLLECT_MS: Final = 1_000
+
+
 _RUN: Final = ""
 """The item that stands for a task as a whole."""
 
@@ -238,7 +242,7 @@ class ZoneGarbageCollection:
     """A periodic leader task that garbage-collects unreferenced zone contents and abandoned zone imports."""
 
     name: Final = "zone collection"
-    interval_ms: ClassVar[int] = limits.ZONE_COLLECT_MS
+    interval_ms: ClassVar[int] = _ZONE_COLLECT_MS
 
     def __init__(self, proposer: Proposer, zones: LmdbZones) -> None:
         self._proposer = proposer

@@ -18,11 +18,15 @@ from typing import Final
 import structlog
 
 from aspen.base.files import sync_directory
-from aspen.base.limits import INITIAL_SYNC_RETRY_MS
 from aspen.errors import ProposalError, StorageError
 from aspen.state.store.environment import META_APPLIED, Store
 
 log = structlog.get_logger("aspen.node")
+
+# A node that has no data yet catches up by waiting for a read barrier. It retries a failed one after this
+# delay.
+_INITIAL_SYNC_RETRY_MS: Final = 20
+
 
 MARKER_FILE: Final = "initial-sync"
 
@@ -47,7 +51,7 @@ class InitialSync:
                 await read_barrier()
                 break
             except ProposalError:
-                await asyncio.sleep(INITIAL_SYNC_RETRY_MS / 1000)
+                await asyncio.sleep(_INITIAL_SYNC_RETRY_MS / 1000)
         # Don't await anything before clearing the flag. Other requests may have been waiting for the same
         # barrier, and they must find the node ready when they resume.
         self.is_pending = False

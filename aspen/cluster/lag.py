@@ -21,9 +21,12 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aspen.base import limits
+
+# A node remembers when each member reported its latest applied indexes, up to this many.
+_LAG_MILESTONES: Final = 300
 
 
 class LagCause(StrEnum):
@@ -56,7 +59,7 @@ class _Witness:
     asked_at_ms: int = 0
     allowed_lag_ms: int = 0
     answers_dns: bool = False
-    milestones: deque[_Milestone] = field(default_factory=lambda: deque(maxlen=limits.LAG_MILESTONES))
+    milestones: deque[_Milestone] = field(default_factory=lambda: deque(maxlen=_LAG_MILESTONES))
     """The indexes that it has reported and this node has yet to apply, oldest first."""
 
 

@@ -16,13 +16,19 @@ so none can reuse a lost one. `SignatureRenewal` makes such a change soon after 
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from typing import Final
 
-from aspen.base import limits
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.entry_checks import ZONEMD
 from aspen.state.zones.serving import put_serial
 from aspen.state.zones.tables import ZoneTables
 from aspen.zones.powerdns.serials import newest_serial, policy_serials
+
+# The serials of zones advance by a margin that grows with time. A secondary takes a serial for older if it is
+# 2^31 or more ahead of its own (RFC 1982), so the largest jump leaves room for one that lags.
+ROLLBACK_SERIAL_MARGIN: Final = 1_000_000
+ROLLBACK_SERIALS_PER_S: Final = 100
+_ROLLBACK_SERIAL_JUMP_MAX: Final = 2_140_000_000
 
 
 def skip_lost_serials(tables: ZoneTables, data_time_ms: int, now_ms: int) -> None:
@@ -34,7 +40,7 @@ def skip_lost_serials(tables: ZoneTables, data_time_ms: int, now_ms: int) -> Non
         counters = tables.clear_journal(info.zone_id, tables.counters(info.zone_id))
         # A lost change may have raised the serial to the date or the time.
         start = newest_serial(counters.serial, policy_serials(info.settings, now_ms / 1_000))
-        jump = min((start - counters.serial) % 2**32 + margin, limits.ROLLBACK_SERIAL_JUMP_MAX)
+        jump = min((start - counters.serial) % 2**32 + margin, _ROLLBACK_SERIAL_JUMP_MAX)
         serial = (counters.serial + jump) % 2**32 or 1
         records = counters.records
         if not info.signatures_id:
@@ -51,4 +57,4 @@ def _margin(data_time_ms: int, now_ms: int) -> int:
     data_time = datetime.fromtimestamp(data_time_ms // 1_000, UTC)
     month_start = datetime(data_time.year, data_time.month, 1, tzinfo=UTC)
     elapsed_ms = max(now_ms, data_time_ms) - int(month_start.timestamp()) * 1_000
-    return limits.ROLLBACK_SERIAL_MARGIN + elapsed_ms * limits.ROLLBACK_SERIALS_PER_S // 1_000
+    return ROLLBACK_SERIAL_MARGIN + elapsed_ms * ROLLBACK_SERIALS_PER_S // 1_000

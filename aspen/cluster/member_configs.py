@@ -8,7 +8,6 @@ from typing import ClassVar, Final
 
 import structlog
 
-from aspen.base import limits
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.cluster.clock import ClusterClock
 from aspen.cluster.level import member_process
@@ -21,6 +20,16 @@ from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.node")
 
+# A member tells the others at most this many entries of `allowed_keys`, `forward_for` and `subnet_from`.
+_MEMBER_CONFIG_ITEMS: Final = 1_000
+# The leader checks at this interval whether another voter has settings that it lacks and the data needs.
+_SETTINGS_HANDOVER_CHECK_MS: Final = 500
+# It hands over once that has lasted this long. The other voter may be shutting down, or about to publish a
+# change of the shared settings.
+_SETTINGS_HANDOVER_DELAY_MS: Final = 3_000
+# The rate per second and the burst size of one node's handovers.
+_SETTINGS_HANDOVER_RATE: Final = (1 / 120, 3)
+
 
 def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
     dns = config.dns_server
@@ -30,8 +39,8 @@ def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
         origins=tuple(sorted(dns.all_origins)),
         kv_prefix=dns.kv_prefix or None,
         alias_outside=dns.alias_outside,
-        forward_for=tuple(dns.forward_for[: limits.MEMBER_CONFIG_ITEMS]),
-        subnet_from=tuple(dns.subnet_from[: limits.MEMBER_CONFIG_ITEMS]),
+        forward_for=tuple(dns.forward_for[:_MEMBER_CONFIG_ITEMS]),
+        subnet_from=tuple(dns.subnet_from[:_MEMBER_CONFIG_ITEMS]),
         enable_dht_fallback=dns.enable_dht_fallback,
         enable_dht_publish=config.publishes_to_dht,
         retention_secs=pkarr.retention_secs,
@@ -39,7 +48,7 @@ def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
         strict_ttl=pkarr.strict_ttl,
         max_packets=pkarr.max_packets,
         max_mib=pkarr.max_mib,
-        allowed_keys=tuple(pkarr.allowed_keys[: limits.MEMBER_CONFIG_ITEMS]),
+        allowed_keys=tuple(pkarr.allowed_keys[:_MEMBER_CONFIG_ITEMS]),
         delegates_origins=True,
     )
 
@@ -100,7 +109,7 @@ class SettingsHandover:
     """A periodic leader task that transfers leadership to a voter whose settings suit the data better."""
 
     name: Final = "handover for missing settings"
-    interval_ms: ClassVar[int] = limits.SETTINGS_HANDOVER_CHECK_MS
+    interval_ms: ClassVar[int] = _SETTINGS_HANDOVER_CHECK_MS
 
     def __init__(
         self,
@@ -115,7 +124,7 @@ class SettingsHandover:
         self._needs = needs
         self._due_ms: int | None = None
         self._led_for_ms = 0
-        self._transfers = RateLimiter(Rate(*limits.SETTINGS_HANDOVER_RATE), peers=1)
+        self._transfers = RateLimiter(Rate(*_SETTINGS_HANDOVER_RATE), peers=1)
         """The successor may keep handing back for a reason of its own, such as a slow disk."""
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
@@ -125,7 +134,7 @@ class SettingsHandover:
         if not successors:
             self._due_ms = None
         elif self._due_ms is None or is_new_term:
-            self._due_ms = led_for_ms + limits.SETTINGS_HANDOVER_DELAY_MS
+            self._due_ms = led_for_ms + _SETTINGS_HANDOVER_DELAY_MS
         elif led_for_ms >= self._due_ms:
             self._hand_over(successors)
         return False

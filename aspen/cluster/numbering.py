@@ -13,9 +13,16 @@ number, but only the operator can ensure that the second one counts higher, by n
 from __future__ import annotations
 
 from random import Random
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aspen.base import limits
+
+# The operator is warned if the clock is further than this behind the time of the data.
+_ROLLBACK_CLOCK_SKEW_MS: Final = 10_000
+# Without a usable clock, the numbers advance by a random gap in this range. Even the smallest exceeds the
+# number of writes that can have been lost.
+ROLLBACK_GAP: Final = 10_000_000_000
+_ROLLBACK_GAP_MAX: Final = 1_000 * ROLLBACK_GAP
 
 
 class Numbering(NamedTuple):
@@ -28,6 +35,6 @@ def choose_numbering(highest_known: int, data_time_ms: int, now_ms: int, rng: Ra
     """`data_time_ms` is the time of the backup, or of the last write that a recovered node has."""
     now_us = now_ms * 1_000
     if now_ms >= limits.ROLLBACK_EARLIEST_MS and highest_known < now_us <= limits.ROLLBACK_START_MAX:
-        return Numbering(now_us, is_clock_suspect=now_ms + limits.ROLLBACK_CLOCK_SKEW_MS < data_time_ms)
-    gap = rng.randrange(limits.ROLLBACK_GAP, limits.ROLLBACK_GAP_MAX)
+        return Numbering(now_us, is_clock_suspect=now_ms + _ROLLBACK_CLOCK_SKEW_MS < data_time_ms)
+    gap = rng.randrange(ROLLBACK_GAP, _ROLLBACK_GAP_MAX)
     return Numbering(highest_known + gap, is_clock_suspect=True)

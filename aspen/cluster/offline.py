@@ -76,6 +76,10 @@ from aspen.state.store.environment import (
 from aspen.state.store.salvage import copy_durably
 from aspen.state.zones.tables import ZoneTables
 
+# A backup file is read in blocks of this size.
+BACKUP_READ_BYTES: Final = 262_144
+
+
 Progress = Callable[[Decoder], None]
 
 _RESTORED_FOLDER: Final = "state-1"
@@ -292,7 +296,7 @@ def _read_restorable(file: IO[bytes], decoder: Decoder, progress: Progress) -> I
 
 def _read_backup(file: IO[bytes], decoder: Decoder, progress: Progress) -> Iterator[ReadChunk]:
     """Yield the chunks of a backup file, verifying each chunk and the trailer. Raises `BackupError`."""
-    while data := file.read(limits.BACKUP_READ_BYTES):
+    while data := file.read(BACKUP_READ_BYTES):
         yield from decoder.feed(data)
         progress(decoder)
     decoder.finish()

@@ -41,6 +41,12 @@ from aspen.state.store.salvage import DamagedStore, examine, looks_sound, salvag
 
 log = structlog.get_logger("aspen.store")
 
+# At startup, a node asks its service manager for enough time to scan the whole store at this rate.
+_STORE_SLOWEST_SCAN_BYTES_PER_S: Final = 1_048_576
+# A damaged node that fails later than this after its start can still run on its rows, and keeps them.
+_STORE_FAILED_START_MS: Final = 60_000
+
+
 CRASH_FILE: Final = "crash"
 _REMEDY: Final = (
     "Check the disk. Then restore a backup with `aspen cluster restore`, or, if other members are intact, "
@@ -69,7 +75,7 @@ def time_to_open_ms(data_dir: Path) -> int:
         store_bytes = sum(map(data_file_size, data_dir.glob("state-*")))
     except OSError:
         return 0  # Opening the store reports a directory that isn't accessible.
-    return min(1000 * store_bytes // limits.STORE_SLOWEST_SCAN_BYTES_PER_S, limits.SERVICE_MAX_EXTENSION_MS)
+    return min(1000 * store_bytes // _STORE_SLOWEST_SCAN_BYTES_PER_S, limits.SERVICE_MAX_EXTENSION_MS)
 
 
 def open_checked(data_dir: Path) -> Store:
@@ -137,7 +143,7 @@ def salvage_after_failure(data_dir: Path, failure: Exception, uptime_s: float) -
                 (damaged.folder / SUSPECT_FILE).touch(mode=0o600)
                 if not may_be_damage(failure):
                     return False
-                if uptime_s > limits.STORE_FAILED_START_MS / 1000:
+                if uptime_s > _STORE_FAILED_START_MS / 1000:
                     return True
                 if damaged.damage.is_empty:
                     raise _refusal(damaged)

@@ -11,18 +11,19 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from aspen.base.limits import (
-    DHT_PUBLISH_MAX_PER_S,
-    DHT_PUBLISH_PER_S,
-    DNS_MAX_STALE_MS,
-    DNS_WORKERS,
-    PKARR_FUTURE_MS,
-    PKARR_MAX_MIB,
-    PKARR_MAX_PACKETS,
-    PKARR_RETENTION_MS,
-)
+from aspen.base.limits import DNS_WORKERS, PKARR_FUTURE_MS, PKARR_MAX_PACKETS, PKARR_RETENTION_MS
 from aspen.config.values import Shared, SharedAtStart, short_repr
 from aspen.errors import ConfigError
+
+# After this long without contact, answers are marked as stale with an Extended DNS Error.
+_DNS_MAX_STALE_MS: Final = 60_000
+# The default of the setting `max_mib`. This size plus the headroom (see below) is less than half of
+# `LMDB_MAP_BYTES`.
+_PKARR_MAX_MIB: Final = 8_192
+# The default and the maximum of the setting `dht_publish_per_sec`.
+DHT_PUBLISH_PER_S: Final = 60
+_DHT_PUBLISH_MAX_PER_S: Final = 1_000
+
 
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
@@ -171,7 +172,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     enable_dht_publish: SharedAtStart[bool | None] = None
     """Publish accepted packets to the BitTorrent DHT. Defaults to true if both `iroh.enable_pkarr` and
     `iroh.enable_pkarr_dht` are true."""
-    dht_publish_per_sec: SharedAtStart[Annotated[int, msgspec.Meta(ge=1, le=DHT_PUBLISH_MAX_PER_S)]] = (
+    dht_publish_per_sec: SharedAtStart[Annotated[int, msgspec.Meta(ge=1, le=_DHT_PUBLISH_MAX_PER_S)]] = (
         DHT_PUBLISH_PER_S
     )
     """Maximum number of packets per second that this node publishes to the DHT. This also limits how many
@@ -240,7 +241,7 @@ class DnsServerConfig(msgspec.Struct, kw_only=True):
     kv_prefix: Shared[str | None] = None
     """Expose keys with this prefix over DNS: the TXT record of `b.a.kv.<origin>` is the value of the key
     `<kv_prefix>a/b`. Off if unset or empty."""
-    max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = DNS_MAX_STALE_MS
+    max_stale_ms: Annotated[int, msgspec.Meta(ge=0)] = _DNS_MAX_STALE_MS
     """Answers count as stale once the node has had no contact with the cluster for this long. With 0, answers
     never count as stale."""
     stale_answers: Literal["mark", "refuse"] = "mark"
@@ -393,7 +394,7 @@ class PkarrConfig(msgspec.Struct, kw_only=True):
     max_packets: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_PACKETS
     """Maximum number of stored packets. Above this limit, packets are evicted, starting with those from the
     client networks that have added the most keys. 0 means no limit."""
-    max_mib: Shared[Annotated[int, msgspec.Meta(ge=0)]] = PKARR_MAX_MIB
+    max_mib: Shared[Annotated[int, msgspec.Meta(ge=0)]] = _PKARR_MAX_MIB
     """Maximum disk space for packets, with the same eviction policy as `max_packets`. 0 means no limit."""
     open_publishing: Shared[bool] = True
     """Whether anybody may publish packets. If false, only allowed keys and relay tokens can."""

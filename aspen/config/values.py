@@ -37,6 +37,10 @@ from aspen.base.files import read_bounded
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import EndpointId, parse_endpoint_id
 
+# Maximum number of components in a dotted TOML key. Parsing time is quadratic in that number.
+CONFIG_KEY_PARTS: Final = 64
+
+
 _SETTING_NAME_END: Final = re.compile("[:, ]")
 
 
@@ -293,7 +297,7 @@ def parse_peer(text_untrusted: str, setting: str = "peers") -> ManualPeer:
 _KEY_PART: Final = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
 # Matches a dotted key with too many parts. The lookbehind and the possessive quantifiers (`++`, `*+`) prevent
 # backtracking, so a long word is scanned only once.
-_OVERLONG_KEY: Final = re.compile(rf"(?<![\w-])(?:{_KEY_PART}){{{limits.CONFIG_KEY_PARTS}}}", re.ASCII)
+_OVERLONG_KEY: Final = re.compile(rf"(?<![\w-])(?:{_KEY_PART}){{{CONFIG_KEY_PARTS}}}", re.ASCII)
 
 
 class TomlError(ValueError):
@@ -309,7 +313,7 @@ def read_toml(file: Path) -> dict[str, Any]:
         raise TomlError(str(error)) from None
     if match := _OVERLONG_KEY.search(text):
         line = text.count("\n", 0, match.start()) + 1
-        raise TomlError(f"a dotted key has more than {limits.CONFIG_KEY_PARTS} parts (at line {line})")
+        raise TomlError(f"a dotted key has more than {CONFIG_KEY_PARTS} parts (at line {line})")
     try:
         return tomllib.loads(text)
     except RecursionError:

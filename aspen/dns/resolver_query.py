@@ -48,6 +48,15 @@ from aspen.dns.wire.splice import Response, parse_response
 from aspen.errors import ConfigError, DnsWireError
 from aspen.identity import format_address
 
+# The maximum number of responses from one list of resolvers that an iteration of the event loop handles.
+_DNS_UPSTREAM_BATCH_RESPONSES: Final = 256
+# The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in
+# one iteration of the event loop.
+_DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
+# A longer datagram from a resolver is treated as truncated.
+_DNS_UPSTREAM_UDP_BYTES: Final = 4_096
+
+
 _FINAL_RCODES: Final = frozenset({Rcode.NOERROR, Rcode.NXDOMAIN, Rcode.YXDOMAIN})
 """The response codes that say something about the name. After any other, the next resolver is asked."""
 _ERRORS_ABOUT_US: Final = frozenset({EDE_PROHIBITED, EDE_NOT_AUTHORITATIVE})
@@ -207,7 +216,7 @@ class ResolverQuery:
         assert self._socket is not None
         try:
             # The extra byte reveals a datagram that was cut off.
-            message = self._socket.recv(limits.DNS_UPSTREAM_UDP_BYTES + 1)
+            message = self._socket.recv(_DNS_UPSTREAM_UDP_BYTES + 1)
         except BlockingIOError:
             return None
         except OSError:
@@ -231,7 +240,7 @@ class ResolverQuery:
         elif self._uses_edns and _rejects_edns(message):
             self._uses_edns = False
             self.start(asyncio.get_running_loop().time())
-        elif message[FLAGS_OFFSET] & FLAG_TC or len(message) > limits.DNS_UPSTREAM_UDP_BYTES:
+        elif message[FLAGS_OFFSET] & FLAG_TC or len(message) > _DNS_UPSTREAM_UDP_BYTES:
             self._tcp_task = self._sockets.tcp_tasks.start(self._repeat_over_tcp())
         else:
             self._on_result(self, self._evaluate(message))
@@ -274,7 +283,7 @@ class QuerySockets:
     """
 
     def __init__(self) -> None:
-        self.tcp_slots = asyncio.Semaphore(limits.DNS_UPSTREAM_TCP_CONNECTIONS)
+        self.tcp_slots = asyncio.Semaphore(_DNS_UPSTREAM_TCP_CONNECTIONS)
         self.tcp_tasks = Tasks()
         self._epoll: select.epoll | None = None
         """This is opened with the first socket, so that a lack of descriptors only fails a query."""
@@ -322,7 +331,7 @@ class QuerySockets:
     def _receive_all(self) -> int:
         assert self._epoll is not None
         responses: list[tuple[ResolverQuery, bytes]] = []
-        for descriptor, _ in self._epoll.poll(0, limits.DNS_UPSTREAM_BATCH_RESPONSES):
+        for descriptor, _ in self._epoll.poll(0, _DNS_UPSTREAM_BATCH_RESPONSES):
             query = self._by_descriptor.get(descriptor)
             if query is not None and (message := query._receive()) is not None:
                 responses.append((query, message))

@@ -45,6 +45,13 @@ from aspen.errors import NetworkError
 
 log = structlog.get_logger("aspen.dns.resolvers")
 
+# The precision of these three times.
+_DNS_UPSTREAM_TIMER_MS: Final = 10
+# After a question that came back from a resolver has timed out, that resolver's retries fail at once for this
+# long.
+_DNS_UPSTREAM_LOOP_MS: Final = 1_000
+
+
 ROOT_SERVERS: Final = Question(ROOT, NS)
 _TIMED_OUT: Final = "dns_timeout"
 _UNREACHABLE: Final = "dns_unreachable"
@@ -144,7 +151,7 @@ class Resolvers:
         def on_result(result: Response | Unanswered) -> None:
             has_timed_out = not isinstance(result, Response) and result.code == _TIMED_OUT
             if has_timed_out:
-                until_s = time.monotonic() + limits.DNS_UPSTREAM_LOOP_MS / 1_000
+                until_s = time.monotonic() + _DNS_UPSTREAM_LOOP_MS / 1_000
                 keep_latest(self._looping_until_s, key, until_s, limits.DNS_UPSTREAM_WAITING)
             if has_timed_out or pending == question:
                 waiter(result)
@@ -179,7 +186,7 @@ class Resolvers:
         for failover in list(self._pending.values()):
             failover.check_time(now_s)
         due_s = min([failover.due_s() for failover in self._pending.values()], default=inf)
-        self._wake_by(max(due_s, now_s + limits.DNS_UPSTREAM_TIMER_MS / 1_000))
+        self._wake_by(max(due_s, now_s + _DNS_UPSTREAM_TIMER_MS / 1_000))
 
     # --- faults -------------------------------------------------------------------------------
 

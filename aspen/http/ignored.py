@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from typing import Final
 
 import structlog
 
-from aspen.base.limits import IGNORED_INPUT_LOG_BURST, IGNORED_INPUT_LOG_PER_S
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.http.server.routing import Caller
 
 log = structlog.get_logger("aspen.http")
+
+# The rate limit for one caller's `input_ignored` log entries. Routers repeat the same request indefinitely.
+_IGNORED_INPUT_LOG_PER_S: Final = 1 / 60
+_IGNORED_INPUT_LOG_BURST: Final = 10
 
 
 class IgnoredInputLog:
@@ -23,7 +27,7 @@ class IgnoredInputLog:
 
     def __init__(self, api: str) -> None:
         self._api = api
-        self._limiter = RateLimiter(Rate(IGNORED_INPUT_LOG_PER_S, IGNORED_INPUT_LOG_BURST))
+        self._limiter = RateLimiter(Rate(_IGNORED_INPUT_LOG_PER_S, _IGNORED_INPUT_LOG_BURST))
 
     def record(self, caller: Caller, reasons: Iterable[str], **details: str) -> None:
         """Log a request, if there are any `reasons`. They must not quote a value that could be a secret."""

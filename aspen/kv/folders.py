@@ -42,6 +42,10 @@ from aspen.state.kv.leases import LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.kv.validation import validate_key
 
+# Each of its transactions is tried this many times if it conflicts with other writes.
+_KV_FOLDER_TRIES: Final = 10
+
+
 Write = Callable[[KvTxn], Awaitable[KvTxnResult]]
 _Plan = Callable[[list[KvEntry]], tuple[KvTxn, int]]
 """Returns the transaction for a batch of keys in the current state, and the number of keys that it skips."""
@@ -216,7 +220,7 @@ async def _write_batch(batch: list[KvEntry], before: _Progress, plan: _Plan, wri
     If the transaction fails, this replica has applied the write that it conflicted with, so the next plan
     skips that key.
     """
-    for _ in range(limits.KV_FOLDER_TRIES):
+    for _ in range(_KV_FOLDER_TRIES):
         txn, skipped = plan(batch)
         after = before._replace(
             last_key=batch[-1].key,

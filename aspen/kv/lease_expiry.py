@@ -19,10 +19,17 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
-from aspen.base.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
+from aspen.base.limits import LEASE_BATCH, LEASE_CHECK_MS, LEASE_READ_BATCH
 from aspen.state.kv.commands import LeaseCheckpoint, LeaseExpire
 from aspen.state.kv.leases import KvLease, LmdbLeases
+
+# If an expiry fails to commit, the leader proposes it again after this delay.
+LEASE_RETRY_MS: Final = 1_000
+# The leader checks at least this often whether a lease still exists. Otherwise, it would keep the timer of a
+# revoked lease until the end of its TTL, which may be a year.
+LEASE_RECHECK_MS: Final = 60_000
 
 
 @dataclass(slots=True)

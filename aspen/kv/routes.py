@@ -43,6 +43,10 @@ from aspen.state.kv.validation import may_share, validate_kv_command
 from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, unwrap_kv
 
+# Such writes are batched until the previous batch has been applied, but for at most this long.
+_KV_ENTRY_WAIT_MS: Final = 10
+
+
 REVISION_HEADER: Final = "Aspen-Revision"
 _IDEMPOTENCY_KEY: Final = kv.IDEMPOTENCY_KEY.name
 _BATCH_LEVEL: Final = LEVELS[commands.KvBatch]
@@ -67,7 +71,7 @@ class KvRoutes:
         self.hub = hub
         self.managed = managed
         self._batcher: Batcher[Any] = Batcher(
-            proposer, _combine, max_writes=KV_BATCH_COMMANDS, entry_wait_ms=limits.KV_ENTRY_WAIT_MS
+            proposer, _combine, max_writes=KV_BATCH_COMMANDS, entry_wait_ms=_KV_ENTRY_WAIT_MS
         )
 
     def add_routes(self, router: Router) -> None:

@@ -24,6 +24,7 @@ from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 import msgspec
 import structlog
@@ -36,6 +37,9 @@ from aspen.state.kv.commands import KvChange
 from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv
 
 log = structlog.get_logger("aspen.kv")
+
+# Watches are indexed by at most this many bytes of their keys, which bounds the lookups for one change.
+KV_WATCH_INDEX_BYTES: Final = 64
 
 
 class RevisionChanges:
@@ -289,7 +293,7 @@ def _ignore() -> None:
 
 def _stem(range_: KvRange) -> bytes:
     """Return the prefix that the bounds of a range share. Every key between them has it too."""
-    stem = range_.start[: limits.KV_WATCH_INDEX_BYTES]
+    stem = range_.start[:KV_WATCH_INDEX_BYTES]
     end = range_.end or b""
     while not end.startswith(stem):
         stem = stem[:-1]

@@ -15,7 +15,6 @@ from typing import Final
 import structlog
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.base.limits import DNS_COOKIE_CHECK_MS, DNS_COOKIE_SECRET_MS
 from aspen.dns.wire.cookie_secrets import SECRET_BYTES, CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.state.ports import Proposer
@@ -23,6 +22,12 @@ from aspen.state.setting_kinds import Setting, msgpack_codec
 from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.dns.cookies")
+
+# The cookie secret is rotated at this interval. RFC 7873 §7.1 allows up to 26 hours.
+_DNS_COOKIE_SECRET_MS: Final = 86_400_000
+# The leader checks at this interval whether the secret is due for rotation.
+_DNS_COOKIE_CHECK_MS: Final = 1_000
+
 
 COOKIE_SECRETS: Final = Setting("dns/cookie-secret", msgpack_codec(CookieSecrets))
 
@@ -48,7 +53,7 @@ class CookieSecretRotation:
     """The periodic leader task that creates and rotates the cookie secret."""
 
     name = "dns_cookie_secret"
-    interval_ms = DNS_COOKIE_CHECK_MS
+    interval_ms = _DNS_COOKIE_CHECK_MS
 
     def __init__(self, proposer: Proposer, settings: LmdbSettings) -> None:
         self._proposer = proposer
@@ -64,7 +69,7 @@ class CookieSecretRotation:
         if maker is None:
             value = CookieSecrets(secrets.token_bytes(SECRET_BYTES), next_secret, rolled_at_ms=now_ms)
         # `abs` also triggers a rotation if the clock has been set back a long way.
-        elif abs(now_ms - maker.secrets.rolled_at_ms) >= DNS_COOKIE_SECRET_MS:
+        elif abs(now_ms - maker.secrets.rolled_at_ms) >= _DNS_COOKIE_SECRET_MS:
             value = maker.secrets.rotate(next_secret, now_ms)
         else:
             return False

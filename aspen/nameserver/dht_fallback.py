@@ -18,11 +18,15 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from aspen.base.limits import DNS_CNAME_CHAIN, DNS_DHT_WAIT_MS
+from aspen.base.limits import DNS_CNAME_CHAIN
 from aspen.base.ratelimit import rate_limit_key
 from aspen.dns.answer.cluster_records import PacketSource
 from aspen.errors import InvariantViolation, NetworkError
 from aspen.state.packets.overdue import Choice
+
+# A DNS query for a pkarr key that isn't stored here waits this long for the key to be looked up in the DHT.
+DNS_DHT_WAIT_MS: Final = 2_500
+
 
 _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
 """The limit on attempts to answer one query. Every alias in a chain can lead to another unknown key."""

@@ -21,12 +21,7 @@ from typing import Any, Final
 import lmdb
 
 from aspen.base.eventual import Eventual, then
-from aspen.base.limits import (
-    DNS_TCP_MESSAGE_BYTES,
-    DOH_MAX_AGE_S,
-    DOH_REMEMBERED_REPLIES,
-    DOH_REMEMBERED_REPLY_BYTES,
-)
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.base.networks import packed_address
 from aspen.dns.answer.lookup import (
     AnswerContext,
@@ -61,6 +56,13 @@ from aspen.operations import (
 )
 from aspen.operations.views import QUERY_AS
 from aspen.state.ports import Proposer
+
+# HTTP caches may keep a DNS-over-HTTPS response for at most this long, regardless of its TTL.
+_DOH_MAX_AGE_S: Final = 604_800
+# The `Cache-Control` header is remembered for this many DoH replies of at most this size.
+_DOH_REMEMBERED_REPLIES: Final = 8_192
+_DOH_REMEMBERED_REPLY_BYTES: Final = 512
+
 
 DNS_MESSAGE: Final = "application/dns-message"
 DNS_JSON: Final = "application/dns-json"
@@ -189,7 +191,7 @@ class DohRoutes:
         headers["Vary"] = "Accept"
         headers["Content-Type"] = media_type
         had_views = not self._answers.responder.view_table.is_empty
-        if isinstance(answer, bytes) and len(answer) <= DOH_REMEMBERED_REPLY_BYTES:
+        if isinstance(answer, bytes) and len(answer) <= _DOH_REMEMBERED_REPLY_BYTES:
             return _response(answer, self._remembered_cache_control(answer, had_views), headers, quote_txt)
         return then(answer, lambda reply: self._respond(reply, had_views, headers, quote_txt))
 
@@ -207,7 +209,7 @@ class DohRoutes:
     def _remembered_cache_control(self, reply: bytes, had_views: bool) -> str:
         """Like `_cache_control`, which costs more than a cached answer, for the responder's last reply."""
         epoch = self._answers.responder.epoch
-        if epoch != self._remembered_epoch or len(self._remembered) >= DOH_REMEMBERED_REPLIES:
+        if epoch != self._remembered_epoch or len(self._remembered) >= _DOH_REMEMBERED_REPLIES:
             self._remembered_epoch = epoch
             self._remembered.clear()
         key = reply[wire.ID_BYTES :]
@@ -337,7 +339,7 @@ def _cache_control(reply: bytes, *, depends_on_client: bool) -> str:
             ttls.append(min(ttl, minimum))
     if not ttls:
         return "no-store"
-    max_age = f"max-age={min(*ttls, DOH_MAX_AGE_S)}"
+    max_age = f"max-age={min(*ttls, _DOH_MAX_AGE_S)}"
     is_private = depends_on_client or reply[wire.RCODE_OFFSET] & wire.FLAG_RA
     return f"private, {max_age}" if is_private else max_age
 

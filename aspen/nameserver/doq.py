@@ -43,6 +43,10 @@ from aspen.transport.tls.certificates import Certificates
 
 log = structlog.get_logger("aspen.dns.doq")
 
+# A connection with more unacknowledged reply data than this is closed.
+_DOQ_SEND_BYTES: Final = 1_048_576
+
+
 ALPN: Final = "doq"
 _LENGTH_BYTES: Final = 2
 _STREAM_CLOSED_ERRORS: Final = (RuntimeError, ValueError)  # raised by aioquic for an ended or reset stream
@@ -174,7 +178,7 @@ class DoqConnection(Connection):
             task.add_done_callback(self.deferred_tasks.discard)
         elif reply is None:
             self.close(DoqError.PROTOCOL_ERROR, "not a query")
-        elif self._unacknowledged_bytes + len(reply) > limits.DOQ_SEND_BYTES:
+        elif self._unacknowledged_bytes + len(reply) > _DOQ_SEND_BYTES:
             self.close(DoqError.EXCESSIVE_LOAD, "too many unacknowledged responses")
         else:
             with suppress(*_STREAM_CLOSED_ERRORS):  # The client has cancelled the query.
@@ -194,7 +198,7 @@ class DoqConnection(Connection):
         """Send the response to a query that cannot be answered immediately. It may span several messages."""
 
         async def send(reply: bytes) -> None:
-            await self._wait_for_client(lambda: self._unacknowledged_bytes <= limits.DOQ_SEND_BYTES // 4)
+            await self._wait_for_client(lambda: self._unacknowledged_bytes <= _DOQ_SEND_BYTES // 4)
             self._last_query_at = time.monotonic()
             try:
                 self.quic.send_stream_data(stream_id, _framed(reply))

@@ -34,6 +34,11 @@ from aspen.dns.wire.tsig import read_tsig
 from aspen.errors import DnsWireError
 from aspen.transport.sockets import Ancillary
 
+# While this much kernel memory is queued for the node process, a worker limits each client to that rate.
+# A typical query takes about 770 bytes.
+_DNS_UPSTREAM_BACKLOG_BYTES: Final = 768 * 1_024
+
+
 # Byte patterns that must occur in a message that is a transfer request or has a TSIG record. They are
 # searched with `find`, because `in` raises and catches an exception internally.
 _CLASS_IN: Final = b"\x00\x01"
@@ -195,4 +200,4 @@ def is_node_behind(pair: socket.socket) -> bool:
     if not queued_bytes:
         return False
     buffer_bytes = pair.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)  # `net.core.wmem_max` may cap it.
-    return queued_bytes >= min(limits.DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)
+    return queued_bytes >= min(_DNS_UPSTREAM_BACKLOG_BYTES, buffer_bytes // 2)

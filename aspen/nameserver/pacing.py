@@ -6,7 +6,15 @@ them. A short pause fills the next batch instead. There is none at lower rates, 
 
 from __future__ import annotations
 
+from typing import Final
+
 from aspen.base import limits
+
+# Above this rate, a worker pauses for this long after a small batch.
+_DNS_UDP_BUSY_PER_S: Final = 50_000
+DNS_UDP_PAUSE_US: Final = 100
+# A worker that passes on queries at that rate pauses for this long after a small batch.
+DNS_UPSTREAM_PAUSE_US: Final = 1_000
 
 
 class Pacer:
@@ -24,10 +32,10 @@ class Pacer:
         self._received += received
         elapsed_s = now_s - self._window_start_s
         if elapsed_s >= limits.DNS_BATCH_WINDOW_MS / 1_000:
-            if self._received >= elapsed_s * limits.DNS_UDP_BUSY_PER_S:
-                self._pause_s = limits.DNS_UDP_PAUSE_US / 1e6
+            if self._received >= elapsed_s * _DNS_UDP_BUSY_PER_S:
+                self._pause_s = DNS_UDP_PAUSE_US / 1e6
             elif upstream_total - self._upstream_total >= elapsed_s * limits.DNS_UPSTREAM_BATCH_PER_S:
-                self._pause_s = limits.DNS_UPSTREAM_PAUSE_US / 1e6
+                self._pause_s = DNS_UPSTREAM_PAUSE_US / 1e6
             else:
                 self._pause_s = 0.0
             self._window_start_s = now_s

@@ -37,9 +37,13 @@ from aspen.dns.wire.tsig import read_tsig
 from aspen.nameserver.datagrams import Datagrams
 from aspen.nameserver.query_samples import Match, QueryFilter, Report, Sample
 
+# A busy process collects samples for this long before it reports them.
+_QUERY_REPORT_MS: Final = 100
+
+
 _LABEL_BYTES: Final = 63
 _LAST_NAME_END: Final = HEADER_BYTES + limits.DNS_NAME_BYTES
-_REPORT_S: Final = limits.QUERY_REPORT_MS / 1_000
+_REPORT_S: Final = _QUERY_REPORT_MS / 1_000
 _TSIG_PATTERN: Final = TSIG.to_bytes(2, "big")
 _WEIGHT_GROWTH: Final = 4
 

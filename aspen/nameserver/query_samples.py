@@ -15,8 +15,11 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.limits import QUERY_BACKLOG_BYTES, QUERY_MESSAGE_BYTES
+from aspen.base.limits import QUERY_MESSAGE_BYTES
 from aspen.dns.answer.views import Subnet, ViewNames
+
+# A worker keeps this much of its reports while the node process is busy.
+_QUERY_BACKLOG_BYTES: Final = 1_024 * 1_024
 
 
 class Sample(msgspec.Struct, array_like=True, gc=False):
@@ -94,7 +97,7 @@ class SampleChannel:
         self.node_end, self.worker_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
         for end in (self.node_end, self.worker_end):
             end.setblocking(False)
-            end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, QUERY_BACKLOG_BYTES // 4)
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _QUERY_BACKLOG_BYTES // 4)
         self.node_end.send(msgspec.msgpack.encode([]))
 
     def receive(self) -> Report | None:
@@ -126,7 +129,7 @@ class WorkerChannel:
         return _FILTERS_DECODER.decode(self._socket.recv(QUERY_MESSAGE_BYTES, socket.MSG_PEEK))
 
     def send(self, report: Report) -> None:
-        if self._backlog_bytes < QUERY_BACKLOG_BYTES:
+        if self._backlog_bytes < _QUERY_BACKLOG_BYTES:
             report.unlogged += self._unlogged
             self._unlogged = 0
             self._enqueue(msgspec.msgpack.encode(report))

@@ -1,9 +1,9 @@
 """Reads registered services from the replica for DNS, and keeps them decoded.
 
 The reader learns from the store's history which services have changed, so an unchanged service is never read
-again, however many there are. A changed one is read at its next use, but at most once per `SERVICE_CACHE_MS`.
-Health checks and registrations usually change only a few of a service's instances, so an instance is decoded
-again only if its key or value has changed.
+again, however many there are. A changed one is read at its next use, but at most once per
+`_SERVICE_CACHE_MS`. Health checks and registrations usually change only a few of a service's instances, so an
+instance is decoded again only if its key or value has changed.
 
 A full cache evicts the services that were read longest ago. Names without keys aren't cached, so a flood of
 random names evicts nothing.
@@ -21,6 +21,10 @@ from aspen.base import limits
 from aspen.dns.answer.service_names import Instance, Instances, encode_instance
 from aspen.operations.registry import DRAINED, PREFIX, read_instances
 from aspen.state.kv.reader import HistoryPosition, LmdbKvSource
+
+# It reads a service that keeps changing at most this often.
+_SERVICE_CACHE_MS: Final = 200
+
 
 # The memory of the objects for a service, for each key, and for each address or tag, on 64-bit CPython.
 _SERVICE_BYTES: Final = 1_536
@@ -62,8 +66,7 @@ class RegistryReader:
             self._history_due_s = now_s + limits.SERVICE_HISTORY_MS / 1_000
         cached = self._services.get(service)
         if cached is not None and (
-            cached.generation == self._generation
-            or now_s - cached.read_at_s < limits.SERVICE_CACHE_MS / 1_000
+            cached.generation == self._generation or now_s - cached.read_at_s < _SERVICE_CACHE_MS / 1_000
         ):
             return cached.instances
         pairs = self._store.first_under(PREFIX + service + b"/", limits.SERVICE_KEYS)

@@ -37,6 +37,17 @@ from aspen.transport.tcp.proxies import Proxies
 
 log = structlog.get_logger("aspen.dns.stream")
 
+# The kernel is asked whether it has sent the end of a transfer at intervals that double within this range.
+_DNS_TCP_SENT_POLL_MIN_MS: Final = 1
+_DNS_TCP_SENT_POLL_MAX_MS: Final = 250
+# When this much data is buffered for a client, the server stops answering until the client reads it.
+_DNS_TCP_WRITE_BYTES: Final = 262_144
+# After this many pipelined queries, a connection yields to the event loop.
+DNS_TCP_PIPELINE: Final = 128
+# The maximum number of concurrent slow requests, such as transfers and updates, on one connection.
+_DNS_TCP_DEFERRED: Final = 16
+
+
 _LENGTH_BYTES: Final = 2
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 _FINAL_BATCHES: Final = 8
@@ -128,7 +139,7 @@ class _Connection:
         if not self._server.connections.admit(self, client_key(self._peer)):
             self.evict()
             return
-        self.transport.set_write_buffer_limits(high=limits.DNS_TCP_WRITE_BYTES)
+        self.transport.set_write_buffer_limits(high=_DNS_TCP_WRITE_BYTES)
         self._set_timeout(limits.DNS_TCP_IDLE_MS)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -208,7 +219,7 @@ class _Connection:
             self._set_reading(False)
             self._next_batch = self._loop.call_soon(self._answer_batch)
             return
-        self._set_reading(len(self._deferred_tasks) < limits.DNS_TCP_DEFERRED)
+        self._set_reading(len(self._deferred_tasks) < _DNS_TCP_DEFERRED)
         self._update_read_timeout(bool(replies))
         is_busy = self._received or self._deferred_tasks or self.transport.get_write_buffer_size()
         if not is_busy:
@@ -226,8 +237,8 @@ class _Connection:
         reply_bytes = 0
         replies: list[bytes] = []
         while (
-            len(replies) < limits.DNS_TCP_PIPELINE
-            and reply_bytes < limits.DNS_TCP_WRITE_BYTES
+            len(replies) < DNS_TCP_PIPELINE
+            and reply_bytes < _DNS_TCP_WRITE_BYTES
             and self._has_message(offset)
         ):
             start = offset + _LENGTH_BYTES
@@ -238,7 +249,7 @@ class _Connection:
             must_defer = parsed is None and defer is not None and needs_deferring(message)
             reply = None if must_defer else self._server.answer_in_batch(message, parsed, self._address)
             if defer is not None and (must_defer or self._server.must_defer):
-                if len(self._deferred_tasks) >= limits.DNS_TCP_DEFERRED:
+                if len(self._deferred_tasks) >= _DNS_TCP_DEFERRED:
                     break
                 offset = end
                 task = self._loop.create_task(self._answer_deferred(message))
@@ -282,11 +293,11 @@ class _Connection:
         self._pending_receipts += 1
         try:
             self._kept_socket = self._kept_socket or self.transport.get_extra_info("socket").dup()
-            interval_ms = limits.DNS_TCP_SENT_POLL_MIN_MS
+            interval_ms = _DNS_TCP_SENT_POLL_MIN_MS
             while not self._has_transmitted(end):
                 self._update_send_timer()
                 await asyncio.sleep(interval_ms / 1_000)
-                interval_ms = min(2 * interval_ms, limits.DNS_TCP_SENT_POLL_MAX_MS)
+                interval_ms = min(2 * interval_ms, _DNS_TCP_SENT_POLL_MAX_MS)
         finally:
             # The client may have received the rest and disconnected since the last poll.
             receipt("" if self._has_transmitted(end) else self._close_reason)

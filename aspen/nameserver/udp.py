@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Final
 
 import msgspec
 import structlog
@@ -38,6 +39,10 @@ from aspen.nameserver.worker import WorkerOptions
 from aspen.transport.sockets import group_by_address
 
 log = structlog.get_logger("aspen.dns.udp")
+
+# A crashed worker is restarted with exponential backoff between these delays.
+_DNS_WORKER_RESTART_MIN_MS: Final = 100
+_DNS_WORKER_RESTART_MAX_MS: Final = 5_000
 
 
 class UdpWorkers:
@@ -157,18 +162,18 @@ class UdpWorkers:
 
     async def _supervise(self, options: WorkerOptions) -> None:
         """Restart a worker whenever it exits, with exponential backoff if it keeps exiting early."""
-        delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
+        delay_ms = _DNS_WORKER_RESTART_MIN_MS
         started_at = time.monotonic()
         while True:
             process = self._processes.get(options.index)
             status = await process.wait() if process is not None else None
-            if time.monotonic() - started_at > limits.DNS_WORKER_RESTART_MAX_MS / 1_000:
-                delay_ms = limits.DNS_WORKER_RESTART_MIN_MS
+            if time.monotonic() - started_at > _DNS_WORKER_RESTART_MAX_MS / 1_000:
+                delay_ms = _DNS_WORKER_RESTART_MIN_MS
             self._on_crash()
             self.on_samples_lost()
             log.warning("worker_ended", worker=options.index, status=status, restart_ms=delay_ms)
             await asyncio.sleep(delay_ms / 1_000)
-            delay_ms = min(2 * delay_ms, limits.DNS_WORKER_RESTART_MAX_MS)
+            delay_ms = min(2 * delay_ms, _DNS_WORKER_RESTART_MAX_MS)
             started_at = time.monotonic()
             try:
                 self._sent_keys.pop(options.index, None)

@@ -82,6 +82,10 @@ from aspen.nameserver.forwarded_queries import PendingReply
 from aspen.nameserver.udp_answers import UdpAnswers
 from aspen.nameserver.upstream_routes import Route, UpstreamRoutes
 
+# The maximum number of aliases in one response of a resolver.
+_DNS_UPSTREAM_CNAME_CHAIN: Final = 32
+
+
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
 """Runs the pipeline for a query from a packed address in `forward_for`, after any read barrier."""
 
@@ -263,7 +267,7 @@ class _Chain:
         Raises `_Failure`, or `_MustWait` before anything has changed.
         """
         chain = _alias_chain(outside, self._asked[-1], self._query.qtype)
-        domains = claimed_domains(outside, chain)[: limits.DNS_UPSTREAM_CNAME_CHAIN]
+        domains = claimed_domains(outside, chain)[:_DNS_UPSTREAM_CNAME_CHAIN]
         outside_names = chain
         local: Reply | None = None
         if self._may_concern_cluster(chain[1:], domains):
@@ -378,7 +382,7 @@ def _alias_chain(response: Response, name: bytes, rrtype: int) -> list[bytes]:
     if rrtype in (CNAME, ANY):  # For these types, the alias itself is the answer.
         return [name]
     targets = alias_targets(response, name)
-    if len(targets) > limits.DNS_UPSTREAM_CNAME_CHAIN:
+    if len(targets) > _DNS_UPSTREAM_CNAME_CHAIN:
         raise _Failure(UpstreamResult.FAILED, _EDE_CHAIN_TOO_LONG)
     return [name, *targets]
 

@@ -38,7 +38,7 @@ if __name__ == "__main__":
 import msgspec
 import structlog
 
-from aspen.base.limits import DNS_CACHE_LIFE_MS, DNS_TICK_MS
+from aspen.base.limits import DNS_TICK_MS
 from aspen.base.telemetry.descriptors import close_inherited
 from aspen.base.telemetry.logs import configure, set_node_id
 from aspen.config import LogFormat, LogLevel
@@ -71,8 +71,12 @@ from aspen.state.zones.view_reader import ViewReader
 
 log = structlog.get_logger("aspen.dns.worker")
 
+# A UDP worker reads the packets behind its cached replies again after this time.
+_DNS_CACHE_LIFE_MS: Final = 5_000
+
+
 _TICK_S: Final = DNS_TICK_MS / 1_000
-_CACHE_LIFE_TICKS: Final = DNS_CACHE_LIFE_MS // DNS_TICK_MS
+_CACHE_LIFE_TICKS: Final = _DNS_CACHE_LIFE_MS // DNS_TICK_MS
 _WAIT_MS: Final = DNS_TICK_MS // 2
 """Waiting for a query times out, so that `_tick` also runs when none arrive."""
 _TIMEVAL: Final = struct.Struct("@ll")  # Seconds and microseconds.

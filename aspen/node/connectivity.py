@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections.abc import Iterator
 from math import inf
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import structlog
 
@@ -29,6 +29,11 @@ from aspen.peers.endpoint import ALPN_RAFT
 from aspen.peers.local_addresses import is_local_address
 
 log = structlog.get_logger("aspen.node")
+
+# A node checks its listen addresses and its links to the other members at this interval.
+_CONNECTIVITY_POLL_MS: Final = 2_000
+# It reports a direct link that has had no TCP connection for this long.
+_TCP_MISSING_MS: Final = 10_000
 
 
 class SoleRelay(NamedTuple):
@@ -60,7 +65,7 @@ class Connectivity(Part):
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(limits.CONNECTIVITY_POLL_MS / 1_000)
+            await asyncio.sleep(_CONNECTIVITY_POLL_MS / 1_000)
             self._check_own_addresses()
             self._check_announcements(time.monotonic())
             if self.node.config.raft_tcp:
@@ -130,9 +135,7 @@ class Connectivity(Part):
         ]
         lacking = {each.node_id for each in direct} - {each.node_id for each in direct if each.uses_tcp}
         since_s = {node_id: self._without_tcp_since_s.get(node_id, now_s) for node_id in lacking}
-        overdue = {
-            node_id for node_id in lacking if now_s - since_s[node_id] >= limits.TCP_MISSING_MS / 1_000
-        }
+        overdue = {node_id for node_id in lacking if now_s - since_s[node_id] >= _TCP_MISSING_MS / 1_000}
         for node_id in overdue - self._without_tcp:
             hint = "replicating over QUIC, which is slower: allow TCP to quic_port, and check the path's MTU"
             log.warning("raft_tcp_missing", peer=node_id, hint=hint)

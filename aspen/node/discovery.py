@@ -51,6 +51,16 @@ from aspen.peers.refusals import recent_codes
 from aspen.raft.core.roster import NO_CLUSTER, Roster, encode_roster
 
 log = structlog.get_logger("aspen.discovery")
+
+# The gossip timers are checked at this interval.
+_GOSSIP_TICK_MS: Final = 250
+# The file stores this many of each node's most recent addresses.
+_ADDRESS_CACHE_PER_NODE: Final = 4
+# A node checks at this interval whether the file needs to be rewritten.
+_ADDRESS_CACHE_INTERVAL_MS: Final = 15_000
+# A node whose membership is out of date tries to fetch a newer one at this interval.
+_MEMBERSHIP_CATCH_UP_MS: Final = 2_000
+
 gossip_log = structlog.get_logger("aspen.gossip")
 
 _NEVER_ANNOUNCED: Final = -1
@@ -209,7 +219,7 @@ class Discovery(Part):
                 self._flush_gossip()
             except Exception:
                 log_internal_error(gossip_log, "gossip_tick_failed")
-            await asyncio.sleep(limits.GOSSIP_TICK_MS / 1000)
+            await asyncio.sleep(_GOSSIP_TICK_MS / 1000)
 
     def _flush_gossip(self) -> None:
         """Handle gossip events, then send messages, so that they can use newly learned addresses."""
@@ -238,7 +248,7 @@ class Discovery(Part):
         """
         now = time.monotonic()
         is_member = self._consensus.roster.members and not self._consensus.removed
-        if is_member and now - self._last_catch_up_s >= limits.MEMBERSHIP_CATCH_UP_MS / 1_000:
+        if is_member and now - self._last_catch_up_s >= _MEMBERSHIP_CATCH_UP_MS / 1_000:
             self._last_catch_up_s = now
             log.info("membership_outdated", endpoint_id=encode_key(endpoint_id))
             self._network.endpoint.channel(ALPN_RAFT).dial(endpoint_id)
@@ -415,13 +425,13 @@ class NodeLookups(Part):
 
     async def _save_periodically(self) -> None:
         while True:
-            await asyncio.sleep(limits.ADDRESS_CACHE_INTERVAL_MS / 1_000)
+            await asyncio.sleep(_ADDRESS_CACHE_INTERVAL_MS / 1_000)
             await self._save_addresses()
 
     async def _save_addresses(self) -> None:
         members = [member.endpoint_id for member in self._consensus.roster.members]
         addresses_by_member = [
-            (member_id, self._book.verified(member_id)[: limits.ADDRESS_CACHE_PER_NODE])
+            (member_id, self._book.verified(member_id)[:_ADDRESS_CACHE_PER_NODE])
             for member_id in members
             if member_id != self.node.identity.endpoint_id
         ]

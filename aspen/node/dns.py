@@ -79,6 +79,9 @@ from aspen.zones.routes.views import QueryAsRoute
 
 log = structlog.get_logger("aspen.dns")
 
+# The node reports its health as `degraded` for this long after a worker restart.
+DNS_WORKER_DEGRADED_MS: Final = 300_000
+
 
 def _for_transports(context: AnswerContext) -> AnswerContext:
     """Return a copy for the readers that can defer a query while its packet is refreshed from the DHT."""
@@ -601,7 +604,7 @@ def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> C
         reason = "the UDP workers are starting"
         return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
     restarted_ms = heartbeats.last_restart_ms
-    if restarted_ms is not None and now_ms - restarted_ms < limits.DNS_WORKER_DEGRADED_MS:
+    if restarted_ms is not None and now_ms - restarted_ms < DNS_WORKER_DEGRADED_MS:
         ago_s = (now_ms - restarted_ms) // 1000
         reason = f"a UDP worker was restarted {ago_s} s ago"
         return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)

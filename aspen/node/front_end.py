@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from typing import Final
 
 from prometheus_client.metrics_core import Metric
 
@@ -23,6 +24,9 @@ from aspen.node.tls import DOT_ALPN, EncryptedDns
 from aspen.pkarr.front_end.link import Port
 from aspen.pkarr.front_end.messages import Setup
 from aspen.state.store.available_memory import available_bytes
+
+# The workers stop accepting while the sockets on their way to the node reach this share of the file limit.
+_FRONT_END_TRANSIT_FILE_SHARE: Final = 1 / 8
 
 
 def default_worker_count(config: ClusterBootstrapConfig) -> int:
@@ -74,7 +78,7 @@ class FrontEnd(Part):
             head_ms=http_limits.head_ms,
             send_ms=http_limits.send_ms,
             keepalive_ms=http_limits.keepalive_ms,
-            socket_window=max(1, int(file_limit() * limits.FRONT_END_TRANSIT_FILE_SHARE) // count),
+            socket_window=max(1, int(file_limit() * _FRONT_END_TRANSIT_FILE_SHARE) // count),
         )
         self._workers.start(count, self._ports(), setup)
 

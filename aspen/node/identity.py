@@ -14,7 +14,6 @@ from typing import Final
 import structlog
 
 from aspen.base.files import sync_directory
-from aspen.base.limits import IDENTITY_RETRY_MS, RESTART_PAUSE_MS
 from aspen.cluster.routes import Rotated, add_rotation
 from aspen.config import ClusterBootstrapConfig
 from aspen.errors import ControlPlaneError
@@ -25,6 +24,12 @@ from aspen.raft.shell.storage import RaftStorage
 from aspen.state.store.environment import Store
 
 log = structlog.get_logger("aspen.node")
+
+# After the restart, the node retries replacing its old key in the membership at this interval.
+_IDENTITY_RETRY_MS: Final = 1_000
+# The restart is delayed by this long, so that the HTTP response can be sent first.
+_RESTART_PAUSE_MS: Final = 500
+
 
 IDENTITY_FILE: Final = "identity.key"
 NEXT_FILE: Final = "identity.key.next"
@@ -88,7 +93,7 @@ class IdentityRotation(Part):
         await consensus.control.resign_leadership(timeout_ms)
         log.info("next_identity_announced", endpoint_id=self.node.identity.z32, next=successor.z32)
         self.wants_restart = True
-        asyncio.get_running_loop().call_later(RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)
+        asyncio.get_running_loop().call_later(_RESTART_PAUSE_MS / 1000, self.node.parts.close_soon)
         return Rotated(consensus.node_id, self.node.identity.z32, successor.z32)
 
     async def _finish_rotation(self) -> None:
@@ -102,4 +107,4 @@ class IdentityRotation(Part):
                 log.info("identity_adopted")
             except ControlPlaneError as error:
                 log.info("identity_adoption_postponed", reason=str(error))
-                await asyncio.sleep(IDENTITY_RETRY_MS / 1000)
+                await asyncio.sleep(_IDENTITY_RETRY_MS / 1000)

@@ -18,13 +18,7 @@ import msgspec
 import structlog
 
 from aspen.base.dial_outcomes import Outcome
-from aspen.base.limits import (
-    JOIN_ISSUER_HEAD_START_MS,
-    JOIN_RETRY_MS,
-    JOIN_SERVE_MS,
-    JOIN_TIMEOUT_MS,
-    NET_DIAL_MS,
-)
+from aspen.base.limits import JOIN_RETRY_MS, JOIN_SERVE_MS, JOIN_TIMEOUT_MS, NET_DIAL_MS
 from aspen.base.z32 import encode_key
 from aspen.config import ClusterBootstrapConfig, format_address
 from aspen.config.joined import Joined
@@ -44,6 +38,11 @@ from aspen.peers.handshake import INCARNATION_BYTES, AuthenticatedPeer, Hello
 from aspen.raft.core.roster import NO_CLUSTER
 
 log = structlog.get_logger("aspen.join")
+
+# A joining node inherits the settings of the member that admits it. It therefore asks the other members only
+# when the ticket's issuer has failed, or has had this long.
+_JOIN_ISSUER_HEAD_START_MS: Final = 3_000
+
 
 _ANY_NODE_ID: Final = 0
 _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong cluster secret
@@ -263,7 +262,7 @@ class JoinClient:
         first = asyncio.create_task(self._request_from(channel, ticket.issuer, request))
 
         async def request_later(node: bytes) -> Admitted | None:
-            await asyncio.wait([first], timeout=JOIN_ISSUER_HEAD_START_MS / 1000)
+            await asyncio.wait([first], timeout=_JOIN_ISSUER_HEAD_START_MS / 1000)
             return await self._request_from(channel, node, request)
 
         return [first, *(asyncio.create_task(request_later(node)) for node in nodes if node != ticket.issuer)]

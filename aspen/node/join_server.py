@@ -42,6 +42,10 @@ from aspen.state.commands import encode_command
 
 log = structlog.get_logger("aspen.join")
 
+# At most this many rejected requests are logged per minute. All of them are counted.
+_JOIN_LOGGED_PER_MINUTE: Final = 12
+
+
 _NODE_ID_ATTEMPTS: Final = 8
 """How many times to try to claim a free node ID, when other nodes are joining concurrently."""
 _ALL_CLIENTS: Final = ""
@@ -71,7 +75,7 @@ class JoinServer(Part):
         """Ticket clients that are connected, or were until recently."""
         self._add_member_lock = asyncio.Lock()
         self._invalid_ticket_limiter = RateLimiter(per_minute(limits.JOIN_REFUSED_PER_MINUTE))
-        self._log_limiter = RateLimiter(per_minute(limits.JOIN_LOGGED_PER_MINUTE))
+        self._log_limiter = RateLimiter(per_minute(_JOIN_LOGGED_PER_MINUTE))
         self._paused_until_s = 0.0
         serve = network.endpoint.serve
         hello = network.hello

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 from ipaddress import ip_address
+from typing import Final
 
 from aspen.base import limits
 from aspen.cluster.level import member_process
@@ -19,6 +20,9 @@ from aspen.http.server.routing import Caller
 from aspen.node.base import NodeBase
 from aspen.services.checks.store import CheckStore
 from aspen.zones.routes.search import ZoneSearch
+
+# The search for a removed member's addresses is shorter, so that the client still gets the response.
+_REMOVAL_SEARCH_MS: Final = 5_000
 
 
 class MemberReferences:
@@ -50,7 +54,7 @@ class MemberReferences:
             max_bytes=limits.HTTP_CONTROL_BYTES,
             zones=False,
             records=True,
-            timeout_ms=limits.REMOVAL_SEARCH_MS,
+            timeout_ms=_REMOVAL_SEARCH_MS,
         )
         references = []
         for zone, record in results.hits:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Sequence
+from typing import Final
 
 import structlog
 
 from aspen import __version__
-from aspen.base.limits import JOIN_REPORT_MS, LEADERLESS_MS, RAFT_MEMBERS, RAFT_REMOVED_GRACE_MS
+from aspen.base.limits import LEADERLESS_MS, RAFT_MEMBERS
 from aspen.base.tasks import start_task
 from aspen.cluster.level import Process
 from aspen.config import ClusterBootstrapConfig, format_address
@@ -29,6 +30,11 @@ from aspen.peers.handshake import AuthenticatedPeer
 from aspen.raft.core.admission import InitialMember
 
 log = structlog.get_logger("aspen.join")
+
+# A joining node reports its progress at this interval.
+_JOIN_REPORT_MS: Final = 1_000
+# A removed member stays connected this long, so that it can receive the log entry that removes it.
+_RAFT_REMOVED_GRACE_MS: Final = 1_000
 
 
 def _https_address(config: ClusterBootstrapConfig, listeners: Sequence[Address]) -> Address:
@@ -109,7 +115,7 @@ class Membership(Part):
         network = self._network
         channel = network.endpoint.channel(ALPN_RAFT)
         channel.recheck(self._admit_with_grace)
-        asyncio.get_running_loop().call_later(RAFT_REMOVED_GRACE_MS / 1000, channel.recheck, network.admit)
+        asyncio.get_running_loop().call_later(_RAFT_REMOVED_GRACE_MS / 1000, channel.recheck, network.admit)
 
     def _admit_with_grace(self, peer: AuthenticatedPeer) -> str | None:
         """Like `Network.admit`, but keep just-removed nodes connected so that they learn of their removal."""
@@ -141,7 +147,7 @@ class Membership(Part):
         stop_reporting = start_task(self._report_progress(), "progress of the learner")
         try:
             while not await self._try_promotion():  # noqa: ASYNC110  there is no event for this condition
-                await asyncio.sleep(JOIN_REPORT_MS / 1000)
+                await asyncio.sleep(_JOIN_REPORT_MS / 1000)
         finally:
             await stop_reporting()
         self._report(self._describe_progress())
@@ -169,7 +175,7 @@ class Membership(Part):
     async def _report_progress(self) -> None:
         while True:
             self._report(self._describe_progress())
-            await asyncio.sleep(JOIN_REPORT_MS / 1000)
+            await asyncio.sleep(_JOIN_REPORT_MS / 1000)
 
     def _describe_progress(self) -> str:
         """Return a progress message, and set `_caught_up` once the log has been applied."""

@@ -14,12 +14,12 @@ import asyncio
 import time
 from collections.abc import Iterator
 from ipaddress import ip_address
+from typing import Final
 
 import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import RELAY_DISCOVERY_INTERVAL_MS, RELAY_PROBE_MS
 from aspen.base.telemetry.metrics import gauges
 from aspen.config import RelayMode, format_address, is_loopback
 from aspen.config.listen_addresses import advertised_address, is_loopback_only
@@ -36,6 +36,11 @@ from aspen.peers.nat_relay.core import MAC_CONTEXT, RelayAccess, RelayUrl, parse
 from aspen.peers.nat_relay.server import RelayServer, relay_metrics
 
 log = structlog.get_logger("aspen.relay")
+
+# A node checks at this interval which NAT relays the other nodes announce.
+_RELAY_DISCOVERY_INTERVAL_MS: Final = 2_000
+# A node queries its public address at this interval, which also keeps its NAT mapping alive.
+_RELAY_PROBE_MS: Final = 20_000
 
 
 class NodeRelays(Part):
@@ -94,7 +99,7 @@ class NodeRelays(Part):
 
     async def _update_periodically(self) -> None:
         while True:
-            await asyncio.sleep(RELAY_DISCOVERY_INTERVAL_MS / 1000)
+            await asyncio.sleep(_RELAY_DISCOVERY_INTERVAL_MS / 1000)
             try:
                 self._update_relays()
                 await self._probe_public_addresses()
@@ -127,7 +132,7 @@ class NodeRelays(Part):
             self._gossip.announce_soon()
         now = time.monotonic()
         if self.pool.probes and (now >= self._next_probe_at or not self.observed):
-            self._next_probe_at = now + RELAY_PROBE_MS / 1000
+            self._next_probe_at = now + _RELAY_PROBE_MS / 1000
             for address, datagram in self.pool.probes:
                 self._network.endpoint.send_raw(datagram, address)
 

@@ -13,7 +13,7 @@ import structlog
 from prometheus_client.metrics_core import Metric
 
 from aspen.base.dial_outcomes import Outcome
-from aspen.base.limits import NET_MEMBER_TIMEOUT_MS, NET_TCP_BIND_RETRY_MS
+from aspen.base.limits import NET_MEMBER_TIMEOUT_MS
 from aspen.base.telemetry.metrics import counters, gauge, gauges
 from aspen.identity import EndpointId, format_address
 from aspen.node.base import NodeBase, Part
@@ -26,6 +26,10 @@ from aspen.raft.core.messages import Message, MessageType
 from aspen.raft.shell.transport import RaftTransport
 
 log = structlog.get_logger("aspen.node")
+
+# If the TCP port can't be bound at startup, the node tries again at this interval.
+_NET_TCP_BIND_RETRY_MS: Final = 2_000
+
 
 _NOT_RAFT: Final = b"\xc1"
 """The first byte of all frames on the Raft connection that aren't Raft messages.
@@ -204,7 +208,7 @@ class TcpPort(Part):
     async def _retry(self) -> None:
         """Take the port as soon as it is free."""
         while True:
-            await asyncio.sleep(NET_TCP_BIND_RETRY_MS / 1_000)
+            await asyncio.sleep(_NET_TCP_BIND_RETRY_MS / 1_000)
             with suppress(OSError):  # The first failure was logged.
                 self._network.endpoint.accept_tcp()
                 log.info("raft_tcp_available")

@@ -28,6 +28,10 @@ from aspen.peers.local_addresses import has_default_route, is_local_address
 
 log = structlog.get_logger("aspen.node")
 
+# Maximum size of the file in which a member records those addresses.
+_OWN_ADDRESSES_FILE_BYTES: Final = 16_384
+
+
 OWN_ADDRESSES_FILE: Final = "own-addresses.json"
 
 
@@ -58,7 +62,7 @@ class OwnAddresses:
 
     def _read_file(self) -> tuple[Address, ...]:
         try:
-            content = read_bounded(self._file, limits.OWN_ADDRESSES_FILE_BYTES)
+            content = read_bounded(self._file, _OWN_ADDRESSES_FILE_BYTES)
             return msgspec.json.decode(content, type=tuple[Address, ...])
         except FileNotFoundError:
             return ()

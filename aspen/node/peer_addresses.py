@@ -11,6 +11,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
+from typing import Final
 
 from aspen.base import limits
 from aspen.base.networks import PRIVATE_NETWORKS
@@ -20,6 +21,9 @@ from aspen.identity import Address
 from aspen.peers.discovery.core.join import SignedTicket, parse_ticket
 from aspen.peers.local_addresses import has_only_ipv6, is_local_address, reachable_addresses, usable_addresses
 from aspen.transport.quic.udp import host_and_port, look_up
+
+# A starting node waits this long for its peers' host names to resolve, to learn whether it needs IPv6.
+_PEER_FAMILY_LOOKUP_MS: Final = 1_000
 
 
 def offered_addresses(config: ClusterBootstrapConfig, bound: Address) -> tuple[Address, ...]:
@@ -108,7 +112,7 @@ async def _ip_addresses(address: Address) -> list[str]:
     if is_address(host):
         return [host]
     try:
-        async with asyncio.timeout(limits.PEER_FAMILY_LOOKUP_MS / 1_000):
+        async with asyncio.timeout(_PEER_FAMILY_LOOKUP_MS / 1_000):
             results = await asyncio.to_thread(look_up, address, socket.AF_UNSPEC)
     except TimeoutError:
         return []

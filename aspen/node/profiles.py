@@ -19,13 +19,7 @@ from msgspec import msgpack
 from msgspec.structs import astuple
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.base.limits import (
-    NET_DIAL_MS,
-    PROFILE_BYTES,
-    PROFILE_FETCH_TIMEOUT_MS,
-    PROFILE_MAX_MS,
-    SNAPSHOT_CHUNK_BYTES,
-)
+from aspen.base.limits import NET_DIAL_MS, PROFILE_FETCH_TIMEOUT_MS, PROFILE_MAX_MS, SNAPSHOT_CHUNK_BYTES
 from aspen.base.telemetry.profiler import Profile, profile
 from aspen.cluster.routes import add_profile
 from aspen.errors import ControlPlaneError, HttpError
@@ -37,6 +31,9 @@ from aspen.peers.endpoint import ALPN_PROFILE
 from aspen.peers.handshake import AuthenticatedPeer
 from aspen.peers.streams import FrameStream
 
+# Maximum size of a profile sent between members.
+_PROFILE_BYTES: Final = 32 * 1_048_576
+
 
 class _Request(msgspec.Struct, frozen=True, array_like=True):
     seconds: Annotated[float, msgspec.Meta(gt=0, le=PROFILE_MAX_MS / 1000)]
@@ -46,7 +43,7 @@ class _ResponseHeader(msgspec.Struct, frozen=True, array_like=True):
     """The response header. Unless `refusal` is set, it is followed by `size` bytes of profile data."""
 
     refusal: str = ""
-    size: Annotated[int, msgspec.Meta(ge=0, le=PROFILE_BYTES)] = 0
+    size: Annotated[int, msgspec.Meta(ge=0, le=_PROFILE_BYTES)] = 0
 
 
 class _SentProfile(Profile, frozen=True):
@@ -131,7 +128,7 @@ class NodeProfiles(Part):
             raise ConnectionError("invalid profile request") from None
         try:
             data = msgpack.encode(_SentProfile(*astuple(await self._profile_self(request.seconds))))
-            if len(data) <= PROFILE_BYTES:
+            if len(data) <= _PROFILE_BYTES:
                 header = _ResponseHeader(size=len(data))
             else:
                 header = _ResponseHeader(refusal=_TOO_LARGE)

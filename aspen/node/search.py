@@ -41,6 +41,10 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.routes.search import ZoneSearch, all_readable_names, matches, matching_parts, searched_rrsets
 from aspen.zones.user_zone import UserRRset, json_bytes
 
+# The values in its results are truncated to this length.
+_SEARCH_VALUE_CHARS: Final = 200
+
+
 StopReason = Literal["hits", "time"]
 _Steps = Generator[None]
 """A scan, which yields after each item so that other requests can be served."""
@@ -317,9 +321,7 @@ async def _run(steps: _Steps, time_ms: int) -> bool:
 
 def _describe_record(zone: str, part: UserRRset) -> Hit:
     if part.comments:
-        return Hit(
-            "comment", zone, part.name, part.type, part.comments[0].content[: limits.SEARCH_VALUE_CHARS]
-        )
+        return Hit("comment", zone, part.name, part.type, part.comments[0].content[:_SEARCH_VALUE_CHARS])
     if part.disabled:
         return Hit("disabled", zone, part.name, part.type, part.disabled[0])
     return Hit("record", zone, part.name, part.type, part.data[0])
@@ -350,7 +352,7 @@ def _match(pattern: re.Pattern[str], hit: Hit) -> Hit | None:
     match = pattern.search(hit.value.lower())
     if not match and not pattern.search(hit.name.lower()):
         return None
-    max_chars = limits.SEARCH_VALUE_CHARS
+    max_chars = _SEARCH_VALUE_CHARS
     excerpt = hit.value
     # If the match is far into the value, drop the beginning but keep some context before the match.
     if match and match.start() > max_chars // 2:

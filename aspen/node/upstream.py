@@ -34,6 +34,10 @@ from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.zones.primary.handler import PrimaryHandler
 
+# The health check names at most this many faulty servers of rules.
+_FORWARD_REPORTED_FAULTS: Final = 8
+
+
 _FAULTS: Final = {
     Outcome.SILENT: "has not answered",
     Outcome.REFUSED: "has refused recursion",
@@ -96,7 +100,7 @@ class NodeUpstream:
         ]
         if not reasons:
             return Check("forward_rules")
-        reason = "; ".join(reasons[: limits.FORWARD_REPORTED_FAULTS])
+        reason = "; ".join(reasons[:_FORWARD_REPORTED_FAULTS])
         problems = tuple(
             _observe(servers, codes.FORWARD_RULE_FAILING, codes.FORWARD_RULE_DOWN, names[rule])
             for rule, servers in used

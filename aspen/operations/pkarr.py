@@ -27,6 +27,10 @@ from aspen.operations import (
 )
 from aspen.operations.conditions import IF_UNCHANGED
 
+# The maximum size of the reason that is stored with a key on the allow list or the deny list.
+PKARR_REASON_BYTES: Final = 1_024
+
+
 SIGNED_PACKET: Final = "application/x-pkarr-signed-packet"
 RELAY_PAYLOAD: Final = "application/pkarr.org/relays#payload"
 STORED_NODES: Final = "Pkarr-Dht-Stored-Nodes"
@@ -256,7 +260,7 @@ def _key_list(name: str, effect: str) -> tuple[Operation, Operation, Operation]:
     """Declare the operations that show a key list, add a key to it and remove a key from it."""
     path = f"/v1/packets/{name}"
     text = {"type": "string", "description": "An optional reason, in UTF-8."}
-    reason = Body({"text/plain": text, "*/*": BINARY}, max_bytes=limits.PKARR_REASON_BYTES, required=False)
+    reason = Body({"text/plain": text, "*/*": BINARY}, max_bytes=PKARR_REASON_BYTES, required=False)
     return (
         _packets(
             f"GET {path}",

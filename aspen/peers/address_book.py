@@ -16,15 +16,17 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from aspen.base.dial_outcomes import Outcome
-from aspen.base.limits import (
-    ADDRESS_BOOK_HOSTS,
-    ADDRESS_BOOK_PEERS,
-    ADDRESS_FAILURE_LIFE_MS,
-    ADDRESS_FAILURES_SHOWN,
-    ADDRESSES_PER_PEER,
-)
+from aspen.base.limits import ADDRESS_BOOK_PEERS, ADDRESSES_PER_PEER, LOOKUP_MS, LOOKUP_REFRESH_MS
 from aspen.base.ratelimit import keep_latest
 from aspen.identity import Address, EndpointId, format_address
+
+# A node keeps the failures of this many hosts whose key it doesn't know.
+_ADDRESS_BOOK_HOSTS: Final = 256
+# Such a failure is forgotten unless the next poll repeats it.
+_ADDRESS_FAILURE_LIFE_MS: Final = LOOKUP_REFRESH_MS + LOOKUP_MS
+# One error message lists at most this many failing addresses.
+_ADDRESS_FAILURES_SHOWN: Final = 16
+
 
 AUTHENTICATED_SOURCES: Final = ("connected", "inbound")
 """The marks of an authenticated connection's address, which count as the most trusted sources. At most one of
@@ -87,7 +89,7 @@ class Failure(NamedTuple):
 def describe_failures(failures: Sequence[Failure]) -> str:
     """Join failures into one line of limited length. Silent addresses come last, as they say the least."""
     ordered = sorted(failures, key=lambda failure: failure.outcome is Outcome.NO_ANSWER)
-    texts = [str(failure) for failure in ordered[:ADDRESS_FAILURES_SHOWN]]
+    texts = [str(failure) for failure in ordered[:_ADDRESS_FAILURES_SHOWN]]
     if omitted := len(failures) - len(texts):
         texts.append(f"and {omitted} more")
     return "; ".join(texts)
@@ -202,11 +204,11 @@ class AddressBook:
     def record_host(self, host: Address, source: str, failed: Mapping[Address, Outcome]) -> None:
         """Replace the failures of a host whose key is unknown. A host name can have several addresses."""
         failures = [Failure(address, source, outcome) for address, outcome in failed.items()]
-        keep_latest(self._hosts, host, (time.monotonic(), failures), ADDRESS_BOOK_HOSTS)
+        keep_latest(self._hosts, host, (time.monotonic(), failures), _ADDRESS_BOOK_HOSTS)
 
     def host_failures(self) -> list[Failure]:
         """Return the recent failures at addresses that don't have an outcome as those of a peer."""
-        oldest = time.monotonic() - ADDRESS_FAILURE_LIFE_MS / 1_000
+        oldest = time.monotonic() - _ADDRESS_FAILURE_LIFE_MS / 1_000
         failures = {
             failure.address: failure
             for tried_at, host_failures in self._hosts.values()

@@ -20,13 +20,7 @@ from typing import Final
 import structlog
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import (
-    NET_CONNECTIONS,
-    NET_DIAL_MS,
-    NET_DUPLICATE_RETRY_MS,
-    NET_TCP_RESEND_BYTES,
-    RAFT_FRAME_BYTES,
-)
+from aspen.base.limits import NET_CONNECTIONS, NET_DIAL_MS, RAFT_FRAME_BYTES
 from aspen.base.z32 import encode_key
 from aspen.errors import HandshakeError
 from aspen.identity import EndpointId
@@ -39,6 +33,12 @@ from aspen.transport.quic.driver import State
 from aspen.transport.quic.udp import host_and_port
 
 log = structlog.get_logger("aspen.net")
+
+# Until that is decided, the second process redials at this interval.
+_NET_DUPLICATE_RETRY_MS: Final = 300
+# When a connection breaks, at most this much is resent over QUIC. Raft resends the entries that are missing.
+_NET_TCP_RESEND_BYTES: Final = 65_536
+
 
 _MAX_INBOUND_PER_PEER: Final = 2
 _DIALLING: Final = (LinkState.DIALLING, LinkState.DIALLING_BOTH)
@@ -323,7 +323,7 @@ class Channel:
 
     def on_tcp_lost(self, connection: NodeConnection, unacknowledged: bytes) -> None:
         """Fall back to QUIC after a TCP failure. Resend the first frames, if they are safe to repeat."""
-        frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged[:NET_TCP_RESEND_BYTES])
+        frames = FrameReader(RAFT_FRAME_BYTES).feed(unacknowledged[:_NET_TCP_RESEND_BYTES])
         repeatable = [frame for frame in frames if self._service.may_repeat(frame)]
         if repeatable and connection.state is State.OPEN:
             connection.send(repeatable, self._service.is_urgent)
@@ -365,7 +365,7 @@ class Channel:
                 self._dialler.ensure_dialled(link)
             elif code == "probing":
                 # The peer is checking whether our previous process is still alive (`aspen.peers.duplicates`).
-                asyncio.get_running_loop().call_later(NET_DUPLICATE_RETRY_MS / 1000, self._dial_now, link)
+                asyncio.get_running_loop().call_later(_NET_DUPLICATE_RETRY_MS / 1000, self._dial_now, link)
 
     def _dial_now(self, link: Link) -> None:
         if link.state is LinkState.BACKING_OFF:

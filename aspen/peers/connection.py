@@ -42,6 +42,10 @@ from aspen.transport.quic.driver import Connection, State
 from aspen.transport.quic.internals import ExtendedQuicConnection
 from aspen.transport.quic.udp import SocketAddress
 
+# Only a frame of up to this size can overtake, because it must fit in one datagram.
+_NET_URGENT_FRAME_BYTES: Final = 1_024
+
+
 HANDSHAKE_STREAM: Final = 0  # the dialler's first bidirectional stream (RFC 9000 §2.1)
 FRAME_STREAM: Final = 2  # the dialler's first unidirectional stream
 # Application error codes for CONNECTION_CLOSE (RFC 9000 §20.2).
@@ -138,7 +142,7 @@ class NodeConnection(Connection):
         if self._is_congested(sum(map(len, frames))):
             in_order = []
             for frame in frames:
-                if len(frame) <= limits.NET_URGENT_FRAME_BYTES and is_urgent(frame):
+                if len(frame) <= _NET_URGENT_FRAME_BYTES and is_urgent(frame):
                     self._send_urgent(frame)
                 else:
                     in_order.append(frame)

@@ -14,6 +14,7 @@ with the code `probing`, which tells that process to retry. There are two outcom
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 import structlog
 
@@ -27,6 +28,10 @@ from aspen.transport.quic.driver import Driver, State
 from aspen.transport.quic.udp import describe
 
 log = structlog.get_logger("aspen.net")
+
+# If the first process still sends something this long after the second one appeared, it counts as alive.
+_NET_DUPLICATE_ALIVE_MS: Final = 500
+
 
 _Process = tuple[EndpointId, bytes]
 """A process is identified by its endpoint ID and its incarnation."""
@@ -53,7 +58,7 @@ class DuplicateGuard:
         keep_latest(self._first_seen, process, first_seen, limits.NET_CONNECTIONS)
         most_recent = max(incumbents, key=lambda other: other.last_received_at)
         # The margin allows for datagrams that were still in flight when a process was killed.
-        if most_recent.last_received_at >= first_seen + limits.NET_DUPLICATE_ALIVE_MS / 1000:
+        if most_recent.last_received_at >= first_seen + _NET_DUPLICATE_ALIVE_MS / 1000:
             self._log_once(peer, running=most_recent, refused=connection)
             return "duplicate"
         if now < first_seen + limits.NET_DUPLICATE_WAIT_MS / 1000:

@@ -48,7 +48,17 @@ from aspen.transport.quic.udp import (
 
 log = structlog.get_logger("aspen.net")
 
-_TICK_S: Final = limits.NET_PROBE_TICK_MS / 1000
+# The timer that starts those retries fires at this interval.
+_NET_PROBE_TICK_MS: Final = 500
+# A connection that has been replaced stays open for at most this long, so that its streams can finish.
+_NET_RETIRE_MS: Final = 30_000
+# At most this much may be queued for a peer during a dial. A larger frame is accepted if the queue is empty.
+NET_DIAL_BACKLOG_BYTES: Final = 1_048_576
+# A peer is reported as unreachable at most once in this interval.
+NET_UNREACHABLE_REPORT_INTERVAL_MS: Final = 100
+
+
+_TICK_S: Final = _NET_PROBE_TICK_MS / 1000
 _MAX_BACKOFF_EXPONENT: Final = 16
 
 
@@ -210,7 +220,7 @@ class Link:
             is_full = self.queued_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
         else:
             # An empty queue accepts any size. Otherwise a frame above the limit could never be queued.
-            is_full = self.queued_bytes > 0 and self.queued_bytes + size > limits.NET_DIAL_BACKLOG_BYTES
+            is_full = self.queued_bytes > 0 and self.queued_bytes + size > NET_DIAL_BACKLOG_BYTES
         if is_full:
             return False
         self.queued_frames += frames
@@ -269,7 +279,7 @@ class Link:
 
     def try_record_report(self, now: float) -> bool:
         """Record that the peer is being reported as unreachable. Return False if it is too soon to do so."""
-        if now - self._reported_at < limits.NET_UNREACHABLE_REPORT_INTERVAL_MS / 1000:
+        if now - self._reported_at < NET_UNREACHABLE_REPORT_INTERVAL_MS / 1000:
             return False
         self._reported_at = now
         return True
@@ -340,7 +350,7 @@ class Dialler:
         if link.state is LinkState.DIALLING_BOTH:
             self.driver.drop(relayed)
             return
-        self._retiring[relayed] = self.driver.now() + limits.NET_RETIRE_MS / 1000
+        self._retiring[relayed] = self.driver.now() + _NET_RETIRE_MS / 1000
         self._tick_soon()
         log.info("direct_path_established", endpoint_id=encode_key(link.endpoint_id), protocol=self.alpn)
 

@@ -25,9 +25,12 @@ from typing import Final, NamedTuple
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from aspen.base.limits import NET_TCP_RECORD_BYTES
 from aspen.errors import HandshakeError
 from aspen.peers.streams import LENGTH_BYTES, FrameReader
+
+# One encrypted record carries at most this much plaintext.
+NET_TCP_RECORD_BYTES: Final = 65_536
+
 
 TOKEN_BYTES: Final = 32
 _KEY_BYTES: Final = 32

@@ -9,18 +9,21 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 import structlog
 
-from aspen.base.limits import NET_REFUSAL_LOG_MS, NET_REFUSAL_RECENT_MS
-
 log = structlog.get_logger("aspen.net")
+
+# Refused connections are logged at most once in this interval for each refusal code.
+_NET_REFUSAL_LOG_MS: Final = 60_000
+# A reason for refusing connections or announcements counts as repaired once it hasn't occurred for this long.
+_NET_REFUSAL_RECENT_MS: Final = 60_000
 
 
 def recent_codes(refused_at_ms: Mapping[str, float], now_ms: float) -> tuple[str, ...]:
     """Return the codes that still occur, given the time at which each last did."""
-    oldest_ms = now_ms - NET_REFUSAL_RECENT_MS
+    oldest_ms = now_ms - _NET_REFUSAL_RECENT_MS
     return tuple(sorted(code for code, at_ms in refused_at_ms.items() if at_ms > oldest_ms))
 
 
@@ -39,7 +42,7 @@ class Refusals:
         self._refused_at_ms[code] = now * 1000
         count = self.counts[code]
         logged_at, logged_count = self._last_line.get(code, (float("-inf"), 0))
-        if self._logging_enabled and now - logged_at >= NET_REFUSAL_LOG_MS / 1000:
+        if self._logging_enabled and now - logged_at >= _NET_REFUSAL_LOG_MS / 1000:
             self._last_line[code] = now, count
             suppressed = count - logged_count - 1  # Exclude the current refusal, which is being logged.
             log.warning("peer_refused", code=code, reason=reason, unlogged=suppressed, **fields)

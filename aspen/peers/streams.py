@@ -23,6 +23,13 @@ from aspen.base import limits
 from aspen.errors import HandshakeError, invariant
 from aspen.transport.quic.internals import ExtendedQuicConnection
 
+# A sender waits while more than this is unacknowledged on its stream.
+NET_STREAM_SEND_BYTES: Final = 1_048_576
+# All streams of a connection together pass at most this much to QUIC in one event loop iteration.
+_NET_STREAM_BATCH_BYTES: Final = 65_536
+assert _NET_STREAM_BATCH_BYTES <= NET_STREAM_SEND_BYTES
+
+
 LENGTH_BYTES: Final = 4
 KIND_FRAMES: Final = b"\x01"
 """The type byte of a stream of frames."""
@@ -212,14 +219,12 @@ class QuicStream:
         if self._fin_sent or self._send_error:
             return False
         if self._outgoing:
-            return self._unacknowledged_bytes < limits.NET_STREAM_SEND_BYTES
+            return self._unacknowledged_bytes < NET_STREAM_SEND_BYTES
         return self.is_closed
 
     def send_pending(self, budget_bytes: int) -> None:
         """Pass up to `budget_bytes` queued bytes to QUIC. Call this only if `has_pending_data` is true."""
-        count = min(
-            budget_bytes, limits.NET_STREAM_SEND_BYTES - self._unacknowledged_bytes, len(self._outgoing)
-        )
+        count = min(budget_bytes, NET_STREAM_SEND_BYTES - self._unacknowledged_bytes, len(self._outgoing))
         data = bytes(self._outgoing[:count])
         del self._outgoing[:count]
         self._sent_bytes += count
@@ -237,7 +242,7 @@ class QuicStream:
 
     @property
     def _has_room(self) -> bool:
-        return len(self._outgoing) + self._unacknowledged_bytes <= limits.NET_STREAM_SEND_BYTES
+        return len(self._outgoing) + self._unacknowledged_bytes <= NET_STREAM_SEND_BYTES
 
     def _has_frame(self) -> bool:
         """Return True if `_pop_frame` can proceed: a frame is complete, or its length exceeds the limit."""
@@ -344,4 +349,4 @@ class Streams:
         """Pass one event loop iteration's budget of data to QUIC, divided equally among the streams."""
         pending = [stream for stream in self._streams.values() if stream.has_pending_data]
         for stream in pending:
-            stream.send_pending(limits.NET_STREAM_BATCH_BYTES // len(pending))
+            stream.send_pending(_NET_STREAM_BATCH_BYTES // len(pending))

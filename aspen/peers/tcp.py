@@ -29,7 +29,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
-from typing import Protocol
+from typing import Final, Protocol
 
 import structlog
 
@@ -54,6 +54,18 @@ from aspen.transport.quic.driver import State
 from aspen.transport.quic.udp import SocketAddress, describe, host_and_port
 
 log = structlog.get_logger("aspen.net")
+
+# At most this much is read from a connection in one event loop iteration.
+_NET_TCP_READ_BYTES: Final = 65_536
+# TCP gets at least this many round trips to recover from packet loss before a connection counts as broken.
+_NET_TCP_RECOVERY_ROUND_TRIPS: Final = 16
+# A new connection must first deliver this much padding, which fills a jumbo frame. It is polled until then.
+_NET_TCP_PADDING_BYTES: Final = 9_000
+_NET_TCP_PADDING_POLL_MS: Final = 10
+# A stream that delivers nothing for this long is abandoned, so that its transfer can resume over QUIC.
+_NET_TCP_STALL_MS: Final = 5_000
+# The listener waits this long after `accept` fails, for example because too many files are open.
+_NET_TCP_ACCEPT_BACKOFF_MS: Final = 1_000
 
 
 class ChannelCallbacks(Protocol):
@@ -208,7 +220,7 @@ class TcpReceiver:
 
     def _on_readable(self) -> None:
         try:
-            data_untrusted = self._socket.recv(limits.NET_TCP_READ_BYTES)
+            data_untrusted = self._socket.recv(_NET_TCP_READ_BYTES)
         except BlockingIOError:
             return
         except OSError:
@@ -242,7 +254,7 @@ class TcpStream:
         decryptor: RecordDecryptor,
         on_stall: Callable[[], None] | None = None,
     ) -> None:
-        """With `on_stall`, `receive` calls it and fails if nothing arrives for `NET_TCP_STALL_MS`."""
+        """With `on_stall`, `receive` calls it and fails if nothing arrives for `_NET_TCP_STALL_MS`."""
         self._on_stall = on_stall
         self._loop = asyncio.get_running_loop()
         self._socket = sock
@@ -279,11 +291,11 @@ class TcpStream:
         return self._frames.popleft()
 
     async def _read(self) -> bytes:
-        reading = self._loop.sock_recv(self._socket, limits.NET_TCP_READ_BYTES)
+        reading = self._loop.sock_recv(self._socket, _NET_TCP_READ_BYTES)
         if self._on_stall is None:
             return await reading
         try:
-            async with asyncio.timeout(limits.NET_TCP_STALL_MS / 1000):
+            async with asyncio.timeout(_NET_TCP_STALL_MS / 1000):
                 return await reading
         except TimeoutError:
             self._on_stall()
@@ -446,7 +458,7 @@ class TcpConnections:
             try:
                 sock.setblocking(False)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                recovery_ms = round(limits.NET_TCP_RECOVERY_ROUND_TRIPS * connection.quic.rtt_s * 1000)
+                recovery_ms = round(_NET_TCP_RECOVERY_ROUND_TRIPS * connection.quic.rtt_s * 1000)
                 sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, max(self._ack_timeout_ms, recovery_ms))
                 if self._source is not None:
                     sock.bind(self._source)
@@ -496,7 +508,7 @@ class TcpConnections:
             try:
                 accepted, address = await accept(listener)
             except OSError:
-                await asyncio.sleep(limits.NET_TCP_ACCEPT_BACKOFF_MS / 1000)
+                await asyncio.sleep(_NET_TCP_ACCEPT_BACKOFF_MS / 1000)
                 continue
             task = self._tasks.start(self._authenticate(accepted, address))
             self._handshakes.admit(task, None)
@@ -553,13 +565,13 @@ class TcpConnections:
 
 async def _check_path(sock: socket.socket, encryptor: RecordEncryptor) -> None:
     """Verify that full-sized packets reach the peer. Otherwise close the socket and raise `OSError`."""
-    count = limits.NET_TCP_PADDING_BYTES // EMPTY_RECORD_BYTES
+    count = _NET_TCP_PADDING_BYTES // EMPTY_RECORD_BYTES
     padding = b"".join(encryptor.encrypt(b"") for _ in range(count))
     try:
         async with asyncio.timeout(limits.NET_DIAL_MS / 1000):
             await asyncio.get_running_loop().sock_sendall(sock, padding)
             while send_queue_bytes(sock):  # noqa: ASYNC110  the kernel has no event for an acknowledgement
-                await asyncio.sleep(limits.NET_TCP_PADDING_POLL_MS / 1000)
+                await asyncio.sleep(_NET_TCP_PADDING_POLL_MS / 1000)
     except BaseException:
         sock.close()
         raise
@@ -569,7 +581,7 @@ def _on_stream_stalled(connection: NodeConnection) -> None:
     """Use QUIC for the next stream, unless the peer has fallen silent there too."""
     silent_ms = (time.monotonic() - connection.last_received_at) * 1000
     # A live peer answers several pings during a stall. One that died was last heard when the stall began.
-    if silent_ms < 0.8 * limits.NET_TCP_STALL_MS:
+    if silent_ms < 0.8 * _NET_TCP_STALL_MS:
         connection.has_stalled_tcp_stream = True
         log.warning(
             "tcp_stream_stalled",

@@ -35,6 +35,17 @@ from aspen.pkarr.dht_connection import DhtState
 
 log = structlog.get_logger("aspen.pkarr.publisher")
 
+# The timeout for a request to a pkarr relay.
+_PKARR_RELAY_MS: Final = 10_000
+# The timeout for resolving a key from all sources.
+_PKARR_RESOLVE_MS: Final = 12_000
+# A node republishes its own packet at this interval.
+_PKARR_REPUBLISH_MS: Final = 600_000
+# A failed publication is retried after this delay, which doubles with each further failure.
+_PKARR_PUBLISH_RETRY_MS: Final = 1_000
+# A node re-signs its packet after this time, even if the records haven't changed.
+_PKARR_RESIGN_MS: Final = 86_400_000
+
 
 DEFAULT_ORIGIN: Final = "dns.iroh.link"
 
@@ -85,7 +96,7 @@ class PkarrRelayClient:
     The relay isn't trusted. The client verifies every packet, and reads no more than the maximum packet size.
     """
 
-    def __init__(self, url: str, *, timeout_ms: int = limits.PKARR_RELAY_MS) -> None:
+    def __init__(self, url: str, *, timeout_ms: int = _PKARR_RELAY_MS) -> None:
         """Raises `ConfigError` if `url` isn't a valid HTTP or HTTPS URL."""
         self.url = parse_relay_url(url)
         self.name = hide_url_tokens(str(self.url))
@@ -259,7 +270,7 @@ class Resolver:
         sources: Sequence[PkarrTarget],
         dns: Sequence[DnsSource] = (),
         *,
-        timeout_ms: int = limits.PKARR_RESOLVE_MS,
+        timeout_ms: int = _PKARR_RESOLVE_MS,
     ) -> None:
         self._sources = tuple(sources)
         self._dns = tuple(dns)
@@ -329,8 +340,8 @@ class Publisher:
         records: Callable[[], Sequence[str]],
         *,
         wall_us: Callable[[], int],
-        republish_ms: int = limits.PKARR_REPUBLISH_MS,
-        retry_ms: int = limits.PKARR_PUBLISH_RETRY_MS,
+        republish_ms: int = _PKARR_REPUBLISH_MS,
+        retry_ms: int = _PKARR_PUBLISH_RETRY_MS,
         chance: Callable[[], float] = random.random,
     ) -> None:
         """`records` is called before each publication, and must return record lines for `build_message`.
@@ -378,7 +389,7 @@ class Publisher:
             packet is None
             or packet.message != message
             or packet.timestamp_us <= self._newest_conflict_us
-            or now_us - packet.timestamp_us > limits.PKARR_RESIGN_MS * 1_000
+            or now_us - packet.timestamp_us > _PKARR_RESIGN_MS * 1_000
         ):
             previous_us = packet.timestamp_us if packet is not None else 0
             timestamp_us = max(now_us, previous_us + 1, self._newest_conflict_us + 1)

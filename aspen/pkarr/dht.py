@@ -29,6 +29,10 @@ from aspen.pkarr.dht_socket import DhtSocket, Reply, Search
 
 log = structlog.get_logger("aspen.pkarr.dht")
 
+# After this time, a lookup no longer waits even for those, so that a DNS query gets its answer.
+_DHT_HURRY_MS: Final = 2_000
+
+
 DEFAULT_BOOTSTRAP: Final = (
     "dht.transmissionbt.com:6881",
     "dht.libtorrent.org:25401",
@@ -153,7 +157,7 @@ class _ItemSearch:
 
     async def run(self, timeout_ms: int, can_end_early: Callable[[], bool]) -> None:
         started_s = asyncio.get_running_loop().time()
-        hurry_s = started_s + limits.DHT_HURRY_MS / 1_000 if self._is_urgent else inf
+        hurry_s = started_s + _DHT_HURRY_MS / 1_000 if self._is_urgent else inf
         connection = self._client.connection
         await wait_at_most(connection.join(), timeout_ms)
         if connection.state is not DhtState.CONNECTED:

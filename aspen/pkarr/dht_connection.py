@@ -3,7 +3,7 @@
 To join, the client looks up its own ID with `find_node` (BEP 5), starting from its contacts and the bootstrap
 nodes. The same lookup checks the connection after another lookup was inconclusive, or after a quiet period.
 
-    CONNECTED ── an attempt fails ──▶ JOINING ── `DHT_JOIN_ATTEMPTS` in a row have failed ──▶ UNREACHABLE
+    CONNECTED ── an attempt fails ──▶ JOINING ── `_DHT_JOIN_ATTEMPTS` in a row have failed ──▶ UNREACHABLE
 
 A client starts in `JOINING`, and a successful attempt leads to `CONNECTED` from any state. Lookups and
 publications wait for that, and health reports `UNREACHABLE`.
@@ -28,6 +28,10 @@ from aspen.pkarr.core.krpc import DhtResponse
 from aspen.pkarr.dht_socket import DhtSocket, Search
 
 log = structlog.get_logger("aspen.pkarr.dht")
+
+# The DHT counts as unreachable after this many attempts to join have failed in a row.
+_DHT_JOIN_ATTEMPTS: Final = 3
+
 
 UNREACHABLE_HINT: Final = "check that the firewall lets IPv4 UDP out, and that the bootstrap nodes are up"
 
@@ -147,7 +151,7 @@ class DhtConnection:
     def _record_failure(self, reason: str) -> None:
         self.failure = reason
         self._failed_attempts += 1
-        is_unreachable = self._failed_attempts >= limits.DHT_JOIN_ATTEMPTS
+        is_unreachable = self._failed_attempts >= _DHT_JOIN_ATTEMPTS
         self._enter(DhtState.UNREACHABLE if is_unreachable else DhtState.JOINING)
 
     def _enter(self, state: DhtState) -> None:

@@ -44,6 +44,18 @@ from aspen.pkarr.dht_connection import DhtState
 
 log = structlog.get_logger("aspen.pkarr.network")
 
+# The number of concurrent publications is limited to the publication rate multiplied by this time.
+_DHT_PUBLISH_OVERLAP_S: Final = 8
+# A DHT counts as small while the client knows fewer nodes than this.
+_DHT_SMALL_NODES: Final = limits.DHT_NODES // 2
+# In a small DHT, no publication starts while this many are waiting for nodes that have been asked too often.
+_DHT_PUBLISH_HELD: Final = 3
+# Publications that a client is waiting for may start this much earlier than the rate limit would allow.
+_DHT_PUBLISH_BORROW_MS: Final = 1_000
+# If a busy event loop delays publications, the publisher makes up for at most this much lost time.
+_DHT_PUBLISH_CATCH_UP_MS: Final = 250
+
+
 _NOT_STORED: Final = DhtPutResult(node_count=0, newer=None, refusals=())
 
 
@@ -237,23 +249,23 @@ class DhtPublisher:
             if not self.is_connected:
                 await self._client.connection.wait_for(DhtState.CONNECTED)
                 continue
-            borrow_s = limits.DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
-            # Cap the number of concurrent publications at the number started in `DHT_PUBLISH_OVERLAP_S`.
-            is_saturated = len(self._running) >= self.per_s * limits.DHT_PUBLISH_OVERLAP_S
+            borrow_s = _DHT_PUBLISH_BORROW_MS / 1_000 if self._lanes[Lane.AWAITED] else 0.0
+            # Cap the number of concurrent publications at the number started in `_DHT_PUBLISH_OVERLAP_S`.
+            is_saturated = len(self._running) >= self.per_s * _DHT_PUBLISH_OVERLAP_S
             if now() + borrow_s < next_slot_s or is_saturated or self._is_held():
                 await asyncio.sleep(interval_s)
                 continue
             self._start(self._dequeue())
             # Catch up on a limited number of slots that were missed while the event loop was busy.
-            next_slot_s = max(next_slot_s, now() - limits.DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
+            next_slot_s = max(next_slot_s, now() - _DHT_PUBLISH_CATCH_UP_MS / 1_000) + interval_s
 
     def _is_held(self) -> bool:
         """Return True if further publications would only wait for the same busy nodes.
 
         In a large DHT, other keys have other nodes, so a client with busy keys mustn't hold up the queue.
         """
-        is_small = len(self._client.socket.contacts) < limits.DHT_SMALL_NODES
-        return is_small and sum(put.is_held for put in self._running) >= limits.DHT_PUBLISH_HELD
+        is_small = len(self._client.socket.contacts) < _DHT_SMALL_NODES
+        return is_small and sum(put.is_held for put in self._running) >= _DHT_PUBLISH_HELD
 
     def _start(self, publication: Publication) -> None:
         publication.put = DhtPut(self._client, publication.packet)

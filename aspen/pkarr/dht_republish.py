@@ -32,6 +32,25 @@ from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.pkarr.republish")
 
+# A round that takes longer than this is logged.
+_DHT_REPUBLISH_SLOW_MS: Final = limits.DHT_REPUBLISH_MS + 300_000
+# A late round goes at this multiple of its usual rate, and at least at the pace of this many packets a round.
+_DHT_REPUBLISH_CATCH_UP: Final = 2
+_DHT_REPUBLISH_MIN_PACE: Final = 360
+# A round's position waits for this many attempts to publish a packet.
+_DHT_REPUBLISH_AWAITED_ATTEMPTS: Final = 3
+# A round reads this many packets at a time.
+_DHT_REPUBLISH_PAGE: Final = 16
+# A round's unfinished publications are limited to the publication rate multiplied by this time.
+_DHT_REPUBLISH_PENDING_S: Final = 20
+# The leader saves the round's progress to the Raft log at this interval.
+_DHT_REPUBLISH_SAVE_MS: Final = 120_000
+# A new leader saves more often. Its interval is at most its time as the leader divided by this value.
+_DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
+# The leader queues more packets for the round at this interval.
+_DHT_REPUBLISH_TICK_MS: Final = 1_000
+
+
 _BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
 """The queue may be filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the
@@ -69,7 +88,7 @@ class DhtRepublish:
     def __init__(
         self, publisher: DhtPublisher, packets: LmdbPackets, settings: LmdbSettings, proposer: Proposer
     ) -> None:
-        self.interval_ms = limits.DHT_REPUBLISH_TICK_MS
+        self.interval_ms = _DHT_REPUBLISH_TICK_MS
         self._publisher = publisher
         self._packets = packets
         self._settings = settings
@@ -151,7 +170,7 @@ class DhtRepublish:
 
     def _begin_next_round(self, now_ms: int) -> None:
         took_ms = max(0, now_ms - self._began_ms)
-        if took_ms > limits.DHT_REPUBLISH_SLOW_MS:
+        if took_ms > _DHT_REPUBLISH_SLOW_MS:
             hint = (
                 "the round took over an hour; check that the DHT is reachable, or raise dht_publish_per_sec"
             )
@@ -170,7 +189,7 @@ class DhtRepublish:
         self._origin_ms = min(max(self._origin_ms, earliest_ms), latest_ms)
 
     def _add_allowance(self, elapsed_ms: int) -> None:
-        per_round = max(limits.DHT_REPUBLISH_CATCH_UP * self._packets.count(), limits.DHT_REPUBLISH_MIN_PACE)
+        per_round = max(_DHT_REPUBLISH_CATCH_UP * self._packets.count(), _DHT_REPUBLISH_MIN_PACE)
         per_ms = per_round / limits.DHT_REPUBLISH_MS
         most = 1 + per_ms * _QUEUED_RUNS * self.interval_ms
         self._allowance = min(self._allowance + per_ms * elapsed_ms, most)
@@ -179,14 +198,14 @@ class DhtRepublish:
         """Advance the position past the publications that have finished, or that keep failing."""
         while self._pending:
             first = self._pending[0]
-            if not first.has_ended and first.failed_attempts < limits.DHT_REPUBLISH_AWAITED_ATTEMPTS:
+            if not first.has_ended and first.failed_attempts < _DHT_REPUBLISH_AWAITED_ATTEMPTS:
                 return
             self._position = self._pending.popleft().packet.public_key
 
     async def _queue_due(self, now_ms: int) -> bool:
         """Queue the packets whose time has come. Return True if the round has no further key."""
         pace = Pace()
-        while page := self._packets.records(self._last_read_key, limits.DHT_REPUBLISH_PAGE):
+        while page := self._packets.records(self._last_read_key, _DHT_REPUBLISH_PAGE):
             for record in page:
                 lag_ms = now_ms - self._origin_ms - _offset_ms(record.public_key)
                 may_start = self._allowance >= 1 or lag_ms >= limits.DHT_REPUBLISH_URGENT_MS
@@ -204,7 +223,7 @@ class DhtRepublish:
         per_s = self._publisher.per_s
         return (
             self._publisher.round_lane_size < _QUEUED_RUNS * per_s * self.interval_ms / 1_000
-            and len(self._pending) < per_s * limits.DHT_REPUBLISH_PENDING_S
+            and len(self._pending) < per_s * _DHT_REPUBLISH_PENDING_S
         )
 
     def _queue(self, public_key: bytes, payload: bytes) -> None:
@@ -225,7 +244,7 @@ class DhtRepublish:
         saved = _SAVED_ROUND.get(self._settings)
         if current == saved or (saved is None and not self._packets.count()):
             return
-        interval_ms = min(limits.DHT_REPUBLISH_SAVE_MS, led_for_ms // limits.DHT_REPUBLISH_SAVE_DIVISOR)
+        interval_ms = min(_DHT_REPUBLISH_SAVE_MS, led_for_ms // _DHT_REPUBLISH_SAVE_DIVISOR)
         if led_for_ms - self._saved_at_ms >= interval_ms:
             await propose_setting(self._proposer, _SAVED_ROUND.put(current))
             self._saved_at_ms = led_for_ms

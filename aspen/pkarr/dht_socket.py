@@ -23,6 +23,17 @@ from aspen.pkarr.core import krpc
 from aspen.pkarr.core.dht_contacts import Contacts
 from aspen.pkarr.core.dht_lookup import Lookup
 
+# A lookup has at most this many queries in flight, not counting those that have stalled.
+_DHT_LOOKUP_CONCURRENCY: Final = 16
+# The client trusts a report of its public address once this many nodes agree on it. The same number limits
+# how many different reported addresses are tracked.
+DHT_ADDRESS_REPORTERS: Final = 5
+# Larger datagrams are ignored.
+_DHT_DATAGRAM_BYTES: Final = 4_096
+# The socket requests a receive buffer of this size. The kernel caps it at net.core.rmem_max.
+_DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
+
+
 _TRANSACTION_BYTES: Final = 4
 
 Reply = krpc.DhtResponse | krpc.DhtError | None
@@ -55,7 +66,7 @@ class DhtSocket(asyncio.DatagramProtocol):
             raise BindError(message, error, setting="dns_server.dht_port") from None
         # The buffer must absorb the responses to many concurrent lookups while the event loop is busy.
         udp = self._transport.get_extra_info("socket")
-        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, limits.DHT_RECEIVE_BUFFER_BYTES)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _DHT_RECEIVE_BUFFER_BYTES)
 
     def close(self) -> None:
         if self._transport is not None:
@@ -97,7 +108,7 @@ class DhtSocket(asyncio.DatagramProtocol):
         return reply
 
     def datagram_received(self, data: bytes, addr: tuple[str | int, ...]) -> None:
-        if len(data) > limits.DHT_DATAGRAM_BYTES:
+        if len(data) > _DHT_DATAGRAM_BYTES:
             return
         try:
             message = krpc.parse(data)
@@ -119,11 +130,11 @@ class DhtSocket(asyncio.DatagramProtocol):
             return
         reporters = self._own_host_reports.setdefault(host, set())
         reporters.add(reporter)
-        is_confirmed = len(reporters) >= limits.DHT_ADDRESS_REPORTERS
+        is_confirmed = len(reporters) >= DHT_ADDRESS_REPORTERS
         if is_confirmed:
             self.own_id = krpc.make_id(host, secrets.token_bytes(krpc.ID_BYTES))
         # False reports must not grow the table without limit. Any small cap will do, so reuse the threshold.
-        has_too_many_addresses = len(self._own_host_reports) > limits.DHT_ADDRESS_REPORTERS
+        has_too_many_addresses = len(self._own_host_reports) > DHT_ADDRESS_REPORTERS
         if is_confirmed or has_too_many_addresses:
             self._own_host_reports.clear()
 
@@ -195,7 +206,7 @@ class Search:
 
         self.is_held = False
         query = partial(self._encode_query, self._socket.own_id, self._target)
-        for address in self.lookup.next_to_query(limits.DHT_LOOKUP_CONCURRENCY, may_query):
+        for address in self.lookup.next_to_query(_DHT_LOOKUP_CONCURRENCY, may_query):
             self._socket.send(address, query).add_done_callback(partial(self._on_reply, address))
             self._sent.append((now_s, address))
 

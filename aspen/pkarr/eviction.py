@@ -52,6 +52,21 @@ from aspen.state.ports import Proposer
 
 log = structlog.get_logger("aspen.services.eviction")
 
+# The sample contains this many packets, or up to twice as many.
+_PKARR_SAMPLED_PACKETS: Final = 4_096
+# A new sample is taken when the table has changed by its size divided by this value (1%).
+_PKARR_RESAMPLE_DIVISOR: Final = 100
+# Keys are weighted by age when they are ranked for eviction. This is the ratio of the newest key's weight to
+# the oldest key's.
+_PKARR_NEWEST_WEIGHT: Final = 64
+# A scan selects at most this many keys. Each takes about 150 bytes of memory.
+_PKARR_EVICTED_PER_SCAN: Final = 1_000_000
+# While the table exceeds `max_mib`, one command evicts at most the packet count divided by this value (1%).
+_PKARR_EVICTION_STEP_DIVISOR: Final = 100
+# Evictions are logged at most once per this interval.
+_PKARR_EVICTION_LOG_MS: Final = 60_000
+
+
 _FLOAT_BYTES: Final = 4
 _TAG_COUNT: Final[int] = 256**TAG_BYTES
 """The number of possible tags. A tag is a short hash of a network or an address (see `relay/capacity.py`)."""
@@ -69,8 +84,8 @@ class Ranking:
         self._exempt = exempt
         self._rows_left = rows
         self._newcomers = newcomers
-        self._weight = 1 / limits.PKARR_NEWEST_WEIGHT
-        self._growth: float = limits.PKARR_NEWEST_WEIGHT ** (1 / max(rows, 1))
+        self._weight = 1 / _PKARR_NEWEST_WEIGHT
+        self._growth: float = _PKARR_NEWEST_WEIGHT ** (1 / max(rows, 1))
         self._networks = _totals_by_tag()
         self._addresses = _totals_by_tag()
         self._threshold = 0.0
@@ -197,10 +212,10 @@ class PacketEviction:
         excess = self._excess(usage, live_bytes)
         victims: list[bytes] = []
         if excess:
-            max_victims = min(excess, limits.PKARR_EVICTED_PER_SCAN)
+            max_victims = min(excess, _PKARR_EVICTED_PER_SCAN)
             victims = await self._choose_victims(rows, max_victims, survivors=usage.packets - excess)
         # Pause in proportion to the duration of this scan, unless more packets must be evicted right away.
-        if excess <= limits.PKARR_EVICTED_PER_SCAN or not victims:
+        if excess <= _PKARR_EVICTED_PER_SCAN or not victims:
             now_s = time.monotonic()
             self._next_scan_s = now_s + (now_s - started_s) * limits.PKARR_EVICTION_IDLE_FACTOR
         await self._evict(victims, live_bytes)
@@ -211,9 +226,7 @@ class PacketEviction:
         if not self._capacity.is_oversized(usage):
             return False
         pairs = zip(usage, self._usage_at_last_sample, strict=True)
-        return any(
-            abs(current - sampled) > current // limits.PKARR_RESAMPLE_DIVISOR for current, sampled in pairs
-        )
+        return any(abs(current - sampled) > current // _PKARR_RESAMPLE_DIVISOR for current, sampled in pairs)
 
     def _excess(self, usage: PacketUsage, live_bytes: int) -> int:
         """Return the number of packets to evict.
@@ -242,7 +255,7 @@ class PacketEviction:
         rows = 0
         sample: list[int] = []
         is_sampling = self._capacity.is_oversized(usage)
-        stride = max(usage.packets // limits.PKARR_SAMPLED_PACKETS, 1)
+        stride = max(usage.packets // _PKARR_SAMPLED_PACKETS, 1)
         # Pick a random row from each stride, so that an attacker can't predict which keys will be measured.
         next_sampled_row = secrets.randbelow(stride)
         # Batches of one page let the event loop run after each page.
@@ -284,7 +297,7 @@ class PacketEviction:
             count = min(self._excess(usage, live_bytes), limits.PKARR_EXPIRE_BATCH)
             if 0 < self._capacity.max_bytes < usage.disk_bytes:
                 # The victims may be far larger than the average, so take small steps.
-                count = min(count, 1 + usage.packets // limits.PKARR_EVICTION_STEP_DIVISOR)
+                count = min(count, 1 + usage.packets // _PKARR_EVICTION_STEP_DIVISOR)
             if not count:
                 break
             allowed = self._allowed_keys()  # The allow list may have changed during the scan.
@@ -298,7 +311,7 @@ class PacketEviction:
                     raise InvariantViolation("unexpected result type for this command")
                 self.evicted += result.removed
         if self.evicted > evicted_before and time.monotonic() >= self._next_log_s:
-            self._next_log_s = time.monotonic() + limits.PKARR_EVICTION_LOG_MS / 1_000
+            self._next_log_s = time.monotonic() + _PKARR_EVICTION_LOG_MS / 1_000
             log.warning(
                 "packets_evicted",
                 evicted=self.evicted - evicted_before,

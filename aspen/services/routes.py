@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -47,6 +47,9 @@ from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.level import SERVICE_NAMES_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_kv
+
+# The HTTP API caches encoded responses for this many services, and for this many filters per service.
+_SERVICE_RESPONSE_CACHE_SIZE: Final = 8
 
 
 class _Registration(NamedTuple):
@@ -163,7 +166,7 @@ class ServiceRoutes:
             entries = [entry for chunk in chunks for entry in chunk.entries]
             if cached is None or cached.entries != entries:
                 cached = _CachedInstances(entries)
-        keep_latest(self._cache, prefix, (revision, cached), limits.SERVICE_RESPONSE_CACHE_SIZE)
+        keep_latest(self._cache, prefix, (revision, cached), _SERVICE_RESPONSE_CACHE_SIZE)
         return revision, cached
 
     async def register(
@@ -472,7 +475,7 @@ class _CachedInstances:
                 and (tag is None or tag.lower() in map(str.lower, instance.tags))
             ]
             encoded = encode_items(listed)
-            if len(self._encoded) < limits.SERVICE_RESPONSE_CACHE_SIZE:
+            if len(self._encoded) < _SERVICE_RESPONSE_CACHE_SIZE:
                 self._encoded[only_passing, tag] = encoded
         return encoded
 

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
-from aspen.base.limits import DNS_CHANGE_RING_SIZE, PROPOSAL_REASON_CHARS
+from aspen.base.limits import DNS_CHANGE_RING_SIZE
 from aspen.errors import CommandError, KeyValueStoreError, StorageError
 from aspen.state import settings
 from aspen.state.audit.apply import audit_handlers
@@ -43,6 +43,10 @@ from aspen.state.rewind import TIME_KEY, apply_clock_rewind
 from aspen.state.state_hash import StateHashChecks
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones import apply_change, catalog_members
+
+# Maximum length of the leader's reason for rejecting a command.
+_PROPOSAL_REASON_CHARS: Final = 200
+
 
 _U64: Final = struct.Struct(">Q")
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
@@ -96,7 +100,7 @@ class Machine:
         try:
             validate_command(decode_command(data))
         except (CommandError, KeyValueStoreError, StorageError) as error:
-            return str(error)[:PROPOSAL_REASON_CHARS]
+            return str(error)[:_PROPOSAL_REASON_CHARS]
         return None
 
     def apply(self, txn: Txn, index: int, proposed_at_ms: int, data: bytes) -> Result:

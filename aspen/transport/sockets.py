@@ -20,12 +20,16 @@ from itertools import combinations
 from typing import Any, Final
 
 from aspen.base.addresses import describe_overlap, unmapped_ip
-from aspen.base.limits import DNS_BIND_MS, DNS_UDP_BUFFER_BYTES
+from aspen.base.limits import DNS_BIND_MS
 from aspen.base.linux import IP_PKTINFO
 from aspen.config.forwarding import is_on_this_machine
 from aspen.config.values import is_loopback
 from aspen.errors import BindError, ConfigError
 from aspen.identity import Address, format_address
+
+# The kernel buffer size requested for each UDP socket.
+_DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
+
 
 Ancillary = list[tuple[int, int, bytes]]
 """Control messages as `socket.sendmsg` takes them: level, type and data."""
@@ -244,8 +248,8 @@ def _bind(sock: socket.socket, address: Any) -> None:
 
 
 def _configure_udp(udp: socket.socket, address: Any) -> None:
-    udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, DNS_UDP_BUFFER_BYTES)
-    udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_UDP_BUFFER_BYTES)
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _DNS_UDP_BUFFER_BYTES)
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _DNS_UDP_BUFFER_BYTES)
     if address[0] == "::":
         udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     elif address[0] == _ANY_IPV4:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from aspen.base import limits
-from aspen.base.backlog import Backlog
+from aspen.base.backlog import WORK_SLOW_ITEMS, Backlog
 from aspen.cluster.duties import LeaderTaskRunner
 from aspen.errors import LevelTooLow, Overloaded
 from aspen.raft.core.ports import Clock
@@ -67,9 +67,9 @@ async def test_failed_and_slow_items_hold_up_no_other(leader):
 
 async def test_slow_attempts_are_bounded_and_not_repeated(leader):
     work = AsyncMock(side_effect=hang)
-    for _ in range(limits.WORK_SLOW_ITEMS):
+    for _ in range(WORK_SLOW_ITEMS):
         await leader.backlog.work_off(range(100), work, concurrency=2)
-    assert [call.args[0] for call in work.await_args_list] == list(range(2 + limits.WORK_SLOW_ITEMS))
+    assert [call.args[0] for call in work.await_args_list] == list(range(2 + WORK_SLOW_ITEMS))
 
 
 async def test_backoff_doubles(leader):

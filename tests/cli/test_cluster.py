@@ -7,7 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.base.limits import CONTROL_MS, CONTROL_PROGRESS_MS
+from aspen.base.limits import CONTROL_MS
+from aspen.cli.cluster.members import CONTROL_PROGRESS_MS
 from aspen.cli.root import app
 from aspen.errors import JoinError
 from aspen.identity import Identity

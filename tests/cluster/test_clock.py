@@ -2,8 +2,13 @@
 
 import pytest
 
-from aspen.base import limits
-from aspen.cluster.clock import ClusterClock
+from aspen.cluster.clock import (
+    CLOCK_JUMPS,
+    CLOCK_OUTLIER_TTL_MS,
+    CLOCK_READING_TTL_MS,
+    CLOCK_SETTLE_MS,
+    ClusterClock,
+)
 from aspen.raft.core.ports import Clock
 
 START_MS = 1_800_000_000_000
@@ -90,7 +95,7 @@ def test_slow_reply_is_discarded():
 def test_an_unreachable_wrong_clock_is_forgotten():
     node = Machine()
     node.hears(MONTH_MS)
-    node.elapsed_ms += limits.CLOCK_OUTLIER_TTL_MS + 1
+    node.elapsed_ms += CLOCK_OUTLIER_TTL_MS + 1
     node.clock.prune_readings([2])
     node.clock.update()
     assert node.clock.uncertainty_ms == 0
@@ -99,7 +104,7 @@ def test_an_unreachable_wrong_clock_is_forgotten():
 def test_a_partitioned_node_keeps_the_majoritys_time():
     node = Machine(MONTH_MS)
     node.hears(0, 0)
-    node.elapsed_ms += limits.CLOCK_READING_TTL_MS
+    node.elapsed_ms += CLOCK_READING_TTL_MS
     node.clock.prune_readings([2, 3])
     node.clock.update()
     assert node.clock.wall_ms() == node.true_ms
@@ -129,16 +134,16 @@ def test_a_jump_settles_within_a_day():
     node = Machine()
     node.jump_to(MONTH_MS)
     assert not node.clock.has_settled(HOUR_MS)
-    node.elapsed_ms = limits.CLOCK_SETTLE_MS
+    node.elapsed_ms = CLOCK_SETTLE_MS
     assert node.clock.has_settled(HOUR_MS)
 
 
 def test_remembered_jumps_are_bounded():
     node = Machine()
-    for number in range(1, 2 * limits.CLOCK_JUMPS):
+    for number in range(1, 2 * CLOCK_JUMPS):
         node.elapsed_ms += 1_000
         node.jump_to(number * WEEK_MS)
-    assert len(node.clock.jumps) == limits.CLOCK_JUMPS
+    assert len(node.clock.jumps) == CLOCK_JUMPS
     assert node.clock.cutoff_ms(WEEK_MS) < START_MS
 
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from aspen.base import limits
+from aspen.cluster.lost_serials import ROLLBACK_SERIAL_MARGIN, ROLLBACK_SERIALS_PER_S
 from aspen.state.zones.tables import is_newer
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import running
@@ -89,8 +89,8 @@ def test_only_the_clusters_own_serials_advance(tmp_path, monkeypatch):
         node.cli_json("cluster", "backup", str(file))
         restore(node, file, "restored")
 
-        margin = limits.ROLLBACK_SERIAL_MARGIN
-        widest = margin + 32 * DAY_S * limits.ROLLBACK_SERIALS_PER_S
+        margin = ROLLBACK_SERIAL_MARGIN
+        widest = margin + 32 * DAY_S * ROLLBACK_SERIALS_PER_S
         assert serial(node, primary.zone) == 7
         assert margin < serial(node, "catalog.test") < widest
         assert margin - 5 < serial_at(node.dns_port, "wraps.test") < widest
@@ -121,4 +121,4 @@ def test_recovery_skips_the_serials_of_the_lost_members(tmp_path):
         aspen("cluster", "recover", "--data-dir", survivor.data_dir, "--accept-loss")
         survivor.start()
         served = wait_until(lambda: serial_at(survivor.dns_port, ZONE), "the zone is served")
-        assert served > lost + limits.ROLLBACK_SERIAL_MARGIN
+        assert served > lost + ROLLBACK_SERIAL_MARGIN

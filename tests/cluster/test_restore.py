@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from aspen.base import limits
+from aspen.cluster.numbering import ROLLBACK_GAP
 from aspen.state.level import LEVEL
 from aspen.state.store.backup_format import Encoder, Header
 from aspen.state.store.chunks import Chunk
@@ -61,11 +61,11 @@ def test_each_restore_starts_above_the_one_before_whichever_backup_it_uses(resto
 )
 def test_restores_without_a_usable_clock_warn_and_start_apart(restore, now_ms, index):
     low, high = sorted(restore(now_ms, index=index, warns=True) for _ in range(2))
-    assert index + limits.ROLLBACK_GAP <= low < high < 2**53
+    assert index + ROLLBACK_GAP <= low < high < 2**53
 
 
 def test_a_clock_that_is_behind_the_backup_is_reported(restore):
-    assert restore(BACKUP_MS - YEAR_MS, warns=True) > 70 + limits.ROLLBACK_GAP
+    assert restore(BACKUP_MS - YEAR_MS, warns=True) > 70 + ROLLBACK_GAP
 
 
 def test_the_operator_can_name_a_number_to_exceed(restore):

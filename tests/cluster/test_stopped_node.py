@@ -7,7 +7,7 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from aspen.base.limits import ROLLBACK_GAP
+from aspen.cluster.numbering import ROLLBACK_GAP
 from aspen.identity import Identity
 from aspen.raft.core import messages
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind, HardState

@@ -24,6 +24,7 @@ from aspen.config.cluster import permission_fix_command
 from aspen.config.joined import JOINED_FILE, read_joined
 from aspen.config.security import apply_security_defaults, security_report
 from aspen.config.sources import LoadedConfig, load_config
+from aspen.config.values import CONFIG_KEY_PARTS
 from aspen.errors import ConfigError, IdentityError
 from aspen.identity import Identity
 from tests.support.cli.runner import aspen, on_terminal
@@ -288,7 +289,7 @@ WARNINGS = {
     '[dns_server]\ndata_dir = "/var/lib/aspen/dns"': "dns_server.data_dir has no effect: records are stored in the top-level data_dir",
     '[dns_server.https_config]\ncert_mode = "acme"\ndomains = ["a.example"]': "dns_server.https_config: certificates from the Let's Encrypt staging CA are only for testing: set letsencrypt_prod to get trusted ones",
 }
-KEY_PARTS = "a." * limits.CONFIG_KEY_PARTS + "a"
+KEY_PARTS = "a." * CONFIG_KEY_PARTS + "a"
 LONGEST = "x" * limits.CONFIG_TEXT_CHARS
 SHORT_ERRORS = {
     '[iroh]\nrelay_mode = "custom"': "relay_urls",

@@ -10,8 +10,8 @@ import dns.rcode
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.base import limits
 from aspen.client import NodeClient
+from aspen.cluster.config_changes import SHARED_SETTINGS_NUMBER
 from aspen.config import HttpsConfig
 from aspen.errors import ClientError
 from aspen.node import bootstrap_node
@@ -144,7 +144,7 @@ ODD_VALUES = [
         "::ffff:127.0.0.9",
     ),
     *([""], [" 127.0.0.9"], ["127.0.0.9"] * 2, ["127.0.0.9:0"], ["!"], ["127.0.0.9/255.0.0.0"], None),
-    *(0, 1, 1 / limits.SHARED_SETTINGS_NUMBER, limits.SHARED_SETTINGS_NUMBER),
+    *(0, 1, 1 / SHARED_SETTINGS_NUMBER, SHARED_SETTINGS_NUMBER),
 ]
 
 

@@ -11,9 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from nacl.bindings import crypto_shorthash_siphash24
 
-from aspen.base.limits import DNS_COOKIE_CACHE_ENTRIES
 from aspen.dns.wire.cookie_secrets import CookieSecrets
-from aspen.dns.wire.cookies import CookieMaker, CookieStatus, add_cookie, extract_cookie
+from aspen.dns.wire.cookies import (
+    DNS_COOKIE_CACHE_ENTRIES,
+    CookieMaker,
+    CookieStatus,
+    add_cookie,
+    extract_cookie,
+)
 from aspen.errors import DnsWireError
 from tests.support.dns.dns_servers import IROH, KEY_NAME, Served, Worker, largest_table_size, query_for
 

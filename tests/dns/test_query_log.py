@@ -11,7 +11,7 @@ import pytest
 import structlog.testing
 
 from aspen.api import NewZone, ZoneClient
-from aspen.base.limits import QUERY_LOG_FLUSH_MS
+from aspen.nameserver.queries.log import QUERY_LOG_FLUSH_MS
 from tests.support.dns.dns_servers import query_for
 from tests.support.dns.loopback import exchange, framed, next_message
 from tests.support.http.http_fakes import Client

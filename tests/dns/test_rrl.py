@@ -9,7 +9,7 @@ from dns.edns import GenericOption
 from dns.flags import TC
 from dns.rcode import BADCOOKIE
 
-from aspen.base.limits import DNS_RRL_PREFIXES
+from aspen.dns.answer.rrl import DNS_RRL_PREFIXES
 from aspen.dns.wire.cookies import CookieMaker, CookieSecrets
 from aspen.errors import ConfigError
 from tests.support.dns.dns_servers import (

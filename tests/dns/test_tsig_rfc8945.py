@@ -13,11 +13,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.base.limits import TSIG_ALGORITHM_CHARS
 from aspen.dns.wire import tsig as ours
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.tsig import ALGORITHMS, AnswerVerifier, TsigError, TsigKey, TsigSigner, read_tsig
+from aspen.dns.wire.tsig import (
+    ALGORITHMS,
+    TSIG_ALGORITHM_CHARS,
+    AnswerVerifier,
+    TsigError,
+    TsigKey,
+    TsigSigner,
+    read_tsig,
+)
 from aspen.errors import DnsWireError
 from tests.support.dns.scripted_primary import KEY
 

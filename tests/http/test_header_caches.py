@@ -11,7 +11,7 @@ from aiohttp import web
 from aspen.base import limits
 from aspen.http.server.aiohttp_setup import ALREADY_SENT, create_protocol
 from aspen.http.server.heads import END_OF_HEAD, read_head
-from aspen.http.server.hpack_cache import HeaderDecoder
+from aspen.http.server.hpack_cache import HTTP2_CACHED_BLOCKS, HeaderDecoder
 from aspen.http.server.http2_messages import _SMALL_HEADS, RequestTranslator
 from tests.support.tiers import scaled, seeds
 
@@ -75,7 +75,7 @@ def test_large_http2_head_is_not_cached():
 def test_connections_keep_their_own_headers_when_the_cache_overflows():
     newest_entry = bytes([0x80 | FIRST_DYNAMIC_INDEX])
     decoders = {}
-    for number in range(max(limits.HTTP2_CACHED_BLOCKS, limits.HTTP_HEAD_CACHE_SIZE) + 10):
+    for number in range(max(HTTP2_CACHED_BLOCKS, limits.HTTP_HEAD_CACHE_SIZE) + 10):
         field = (b"x-token", b"%d" % number)
         decoders[field] = HeaderDecoder()
         decoders[field].decode(hpack.Encoder().encode([field], huffman=False))

@@ -10,6 +10,7 @@ import pytest
 
 from aspen.base import limits
 from aspen.errors import NoLeader
+from aspen.zones.routes.history import RESPONSE_ZONE_CHANGE_BYTES
 from tests.support.http.http2_client import OPERATOR, TOKEN, connect_tls, http2
 from tests.support.http.http_fakes import Connection, get
 from tests.support.http.node_helpers import set_keys
@@ -284,7 +285,7 @@ async def test_history_reserves_more_for_the_records_of_one_change(start_node):
     node = await start_node()
     await hold(node)
     await enqueue(node, get("/v1/zones/example.org/history?serial=1"))
-    assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [limits.RESPONSE_ZONE_CHANGE_BYTES]
+    assert [waiter.size_bytes for waiter in budget_of(node)._waiters] == [RESPONSE_ZONE_CHANGE_BYTES]
 
 
 async def import_texts(node, octet=1):

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from aspen.base import limits
 from aspen.client import Client, Services
+from aspen.cluster.numbering import ROLLBACK_GAP
 from aspen.errors import ClientCompacted, NoLeader, NotLeader, OutcomeUnknown, Overloaded
 from aspen.state.kv.commands import KvSet
 from tests.support.http.node_helpers import set_keys, write_keys
@@ -335,10 +336,10 @@ async def test_client_recovers_from_a_revision_of_another_history(empty_node, mo
     monkeypatch.setattr("aspen.base.limits.KV_MIN_REVISION_MS", 20)
     await set_keys(empty_node, a=b"1")
     async with Client([empty_node.url], monotonic=True) as long_lived:
-        long_lived.revision = limits.ROLLBACK_GAP + 1  # As if received from that node.
+        long_lived.revision = ROLLBACK_GAP + 1  # As if received from that node.
         assert ((await long_lived.kv_get(b"a", consistency)).value, long_lived.revision) == (b"1", 1)
         with pytest.raises(ClientCompacted):
-            await anext(long_lived.kv_watch(start=limits.ROLLBACK_GAP + 2))
+            await anext(long_lived.kv_watch(start=ROLLBACK_GAP + 2))
         # This route doesn't accept `min_revision`.
         assert (await Services(long_lived).instances("web")).revision == 1
 

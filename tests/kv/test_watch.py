@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from aspen.base.limits import KV_WATCH_INDEX_BYTES
 from aspen.client import Changes, Client, NodeClient
 from aspen.errors import ClientCompacted, ClientUnavailable
+from aspen.kv.watches import KV_WATCH_INDEX_BYTES
 from tests.support.e2e.ports import free_port
 from tests.support.http.http_fakes import get
 from tests.support.http.node_helpers import set_keys, write_keys

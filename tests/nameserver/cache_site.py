@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from aspen.base.limits import DNS_PADDING_BLOCK_BYTES
 from aspen.dns.answer.cluster_records import MemberRecords, PublishedNode
 from aspen.dns.answer.lookup import AnswerContext, DnsSettings
 from aspen.dns.answer.respond import DnsTransport, answer, size_limit
@@ -34,7 +33,7 @@ from aspen.dns.wire.message import (
     read_options,
     with_recursion_available,
 )
-from aspen.dns.wire.padding import PADDING, option_codes, padded
+from aspen.dns.wire.padding import DNS_PADDING_BLOCK_BYTES, PADDING, option_codes, padded
 from aspen.nameserver.connection_answers import MessageAnswers, Padding
 from aspen.nameserver.forward import may_ask_upstream
 from aspen.nameserver.large_replies import LargeReplyLimiter

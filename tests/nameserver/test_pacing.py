@@ -2,8 +2,8 @@
 
 import pytest
 
-from aspen.base.limits import DNS_UDP_BATCH, DNS_UDP_PAUSE_US, DNS_UPSTREAM_PAUSE_US
-from aspen.nameserver.pacing import Pacer
+from aspen.base.limits import DNS_UDP_BATCH
+from aspen.nameserver.pacing import DNS_UDP_PAUSE_US, DNS_UPSTREAM_PAUSE_US, Pacer
 
 
 def pauses_us(pacer, batches, per_s, *, forwards=False):

@@ -12,7 +12,7 @@ import dns.rcode
 import pytest
 from dns.message import make_query
 
-from aspen.base.limits import DNS_TCP_PIPELINE
+from aspen.nameserver.stream import DNS_TCP_PIPELINE
 from tests.support.dns.dns_servers import KEY_NAME, query_for, unreadable
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, client_context
 from tests.support.dns.loopback import exchange, framed, receive, serving

@@ -10,6 +10,7 @@ import pytest
 
 from aspen.base import limits
 from aspen.errors import StorageError, StorageFull
+from aspen.node.dns import DNS_WORKER_DEGRADED_MS
 from tests.node.fake_health import verdict
 from tests.support.real_node import real_node, url_of
 from tests.support.state.stores import opened, put
@@ -18,7 +19,7 @@ WELL = "healthy: "
 SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]
 """Heartbeats of the workers, the number of their restarts, and when both were seen."""
 RESTARTED = [([1], 0, 0), ([2], 1, 1_000)]
-SHOWN_MS = 1_000 + limits.DNS_WORKER_DEGRADED_MS
+SHOWN_MS = 1_000 + DNS_WORKER_DEGRADED_MS
 SILENT = "UDP workers not responding: "
 NO_LEADER = "no leader is known"
 CASES = {

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from aspen.base.limits import NET_CONNECTIONS, NET_DIAL_BACKLOG_BYTES
+from aspen.base.limits import NET_CONNECTIONS
+from aspen.peers.link import NET_DIAL_BACKLOG_BYTES
 from tests.support.net.peers import assert_aborted, soon
 from tests.support.waiting import eventually
 

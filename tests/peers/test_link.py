@@ -14,6 +14,7 @@ import structlog.testing
 
 from aspen.base import limits
 from aspen.errors import InvariantViolation
+from aspen.peers.link import NET_DIAL_BACKLOG_BYTES, NET_UNREACHABLE_REPORT_INTERVAL_MS
 from tests.support.net.peers import InMemoryRelay
 from tests.support.tiers import seeds
 
@@ -44,7 +45,7 @@ async def test_backoff_grows_with_jitter_and_resets_when_the_peer_dials(
         for waited_ms in range(0, 3_000, 10):
             turn_clock(0.01)
             # Filling the backlog exactly shows that no frame is left from the previous attempt.
-            if a.send(b, b"lost") and a.send(b, bytes(limits.NET_DIAL_BACKLOG_BYTES - 4)):
+            if a.send(b, b"lost") and a.send(b, bytes(NET_DIAL_BACKLOG_BYTES - 4)):
                 await advance()
                 return waited_ms
         pytest.fail("it never dials again")
@@ -114,7 +115,7 @@ async def test_unreachable_reports_are_throttled_except_on_connection_loss(turn_
     with turn_clock.stopped():
         for _ in range(10):
             assert not a.send(b, b"no address is known")
-            await advance(0.51 * limits.NET_UNREACHABLE_REPORT_INTERVAL_MS)
+            await advance(0.51 * NET_UNREACHABLE_REPORT_INTERVAL_MS)
         assert drain(a.unreachable) == [b.id] * 5
         assert not a.send(b, b"still none")
         await advance()

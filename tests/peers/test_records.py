@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.base.limits import NET_TCP_RECORD_BYTES
 from aspen.errors import HandshakeError
 from aspen.peers.records import (
     EMPTY_RECORD_BYTES,
+    NET_TCP_RECORD_BYTES,
     OPENING_BYTES,
     TOKEN_BYTES,
     Offer,

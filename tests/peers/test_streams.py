@@ -4,12 +4,8 @@ import asyncio
 
 import pytest
 
-from aspen.base.limits import (
-    NET_STREAM_SEND_BYTES,
-    NET_STREAM_WINDOW_BYTES,
-    NET_STREAMS,
-    SNAPSHOT_FRAME_BYTES,
-)
+from aspen.base.limits import NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
+from aspen.peers.streams import NET_STREAM_SEND_BYTES
 from tests.support.net.peers import FRAMES, assert_aborted, framed, soon
 from tests.support.waiting import eventually
 

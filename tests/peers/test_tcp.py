@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.base.limits import NET_STREAMS, NET_TCP_RECORD_BYTES, NET_UNAUTHENTICATED
-from aspen.peers.records import OPENING_BYTES, TOKEN_BYTES, Offer, RecordEncryptor
+from aspen.base.limits import NET_STREAMS, NET_UNAUTHENTICATED
+from aspen.peers.records import NET_TCP_RECORD_BYTES, OPENING_BYTES, TOKEN_BYTES, Offer, RecordEncryptor
 from tests.support.e2e.tcp_wire import TcpProxy
 from tests.support.net.peers import all_use_tcp, assert_aborted, soon
 from tests.support.waiting import eventually

@@ -6,10 +6,11 @@ import socket
 
 import pytest
 
-from aspen.base.limits import DHT_ADDRESS_REPORTERS, DHT_CLOSEST
+from aspen.base.limits import DHT_CLOSEST
 from aspen.errors import NetworkError
 from aspen.pkarr.core.krpc import TOO_OLD, InvalidItem, encode, is_valid, item_fields, target
 from aspen.pkarr.dht import DhtClient
+from aspen.pkarr.dht_socket import DHT_ADDRESS_REPORTERS
 from tests.support.pkarr.small_dht import HOST, query_node, running, signed_item
 from tests.support.state.signed_packets import ALICE, BOB, KEY, NOW_US, PACKET, packet
 

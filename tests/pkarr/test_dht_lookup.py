@@ -6,9 +6,15 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
-from aspen.base.limits import DHT_CLOSEST, DHT_CONTACTS_PER_ANSWER, DHT_LOOKUP_CANDIDATES, DHT_LOOKUP_QUERIES
+from aspen.base.limits import DHT_CLOSEST
 from aspen.identity import Address
-from aspen.pkarr.core.dht_lookup import Candidate, Lookup
+from aspen.pkarr.core.dht_lookup import (
+    DHT_CONTACTS_PER_ANSWER,
+    DHT_LOOKUP_CANDIDATES,
+    DHT_LOOKUP_QUERIES,
+    Candidate,
+    Lookup,
+)
 from aspen.pkarr.core.krpc import DhtContact, is_valid, make_id
 from tests.support.tiers import seeds
 

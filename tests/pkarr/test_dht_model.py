@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from aspen.base import limits
 from aspen.errors import NetworkError
+from aspen.nameserver.dht_fallback import DNS_DHT_WAIT_MS
 from aspen.pkarr.client import DhtSource, Publisher
 from tests.support.pkarr.model_dht import BITS, ModelDht, now_s, simulated
 from tests.support.pkarr.small_dht import publishing
@@ -29,7 +29,7 @@ async def test_missing_key_is_denied_in_time_for_the_first_query(silent, least_s
         for _ in range(count):
             started_s = now_s()
             lookup = await client.get(dht.chance.randbytes(32))
-            timely += not lookup.timed_out and now_s() - started_s < limits.DNS_DHT_WAIT_MS / 1_000
+            timely += not lookup.timed_out and now_s() - started_s < DNS_DHT_WAIT_MS / 1_000
     print(f"{timely} of {count} lookups were in time, with {silent:.0%} of the contacts silent")
     assert timely >= least_share * count
 

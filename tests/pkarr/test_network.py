@@ -7,11 +7,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from aspen.base import limits
-from aspen.base.limits import DHT_CACHE_MIN_MS, DHT_LOOKUPS
+from aspen.base.limits import DHT_LOOKUPS
 from aspen.errors import NetworkError, NoLeader
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtLookup
 from aspen.pkarr.dht_network import DhtNetwork
+from aspen.state.packets.overdue import DHT_CACHE_MIN_MS
 from tests.support.state.signed_packets import KEY, packet, refused
 
 OLD = packet()

@@ -2,14 +2,29 @@
 
 import pytest
 
-from aspen.base.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS, RAFT_REMOVED_MEMBERS
+from aspen.base.limits import RAFT_MEMBERS
 from aspen.errors import ControlPlaneError, RaftWireError
 from aspen.raft.core import admission, messages
-from aspen.raft.core.admission import AddLearner, AnnounceKey, ChangeVoters, Promote, RefusalCode, Remove
+from aspen.raft.core.admission import (
+    RAFT_CATCH_UP_ENTRIES,
+    AddLearner,
+    AnnounceKey,
+    ChangeVoters,
+    Promote,
+    RefusalCode,
+    Remove,
+)
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Entry, EntryKind
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.rawnode import RawNode
-from aspen.raft.core.roster import ChangeContext, Member, Roster, decode_context, encode_context
+from aspen.raft.core.roster import (
+    RAFT_REMOVED_MEMBERS,
+    ChangeContext,
+    Member,
+    Roster,
+    decode_context,
+    encode_context,
+)
 from tests.support.raft.raft_cluster import lone_leader
 
 CLUSTER = b"c" * 16

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from aspen.base.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS, RAFT_READ_RETRY_MS
+from aspen.base.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS
 from aspen.base.telemetry.tracing import CURRENT, Trace
 from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
 from aspen.raft.core.messages import Entry
-from aspen.raft.core.pending import PendingProposals, PendingReads
+from aspen.raft.core.pending import RAFT_READ_RETRY_MS, PendingProposals, PendingReads
 from aspen.raft.core.ports import ApplyJob, open_envelope
 
 INCARNATION = b"12345678"

@@ -3,7 +3,8 @@
 import pytest
 
 from aspen.api import TxnGet, TxnPut
-from aspen.base.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH, LEASE_RECHECK_MS, LEASE_RETRY_MS
+from aspen.base.limits import KV_REQUEST_MS, LEASE_BATCH, LEASE_READ_BATCH
+from aspen.kv.lease_expiry import LEASE_RECHECK_MS, LEASE_RETRY_MS
 from aspen.state.kv import commands as kv
 from aspen.state.kv.commands import KvIncrement, KvSet, LeaseExpire, LeaseGrant, LeaseKeepAlive, LeaseRevoke
 from tests.support.state.state_member import Member

@@ -4,9 +4,10 @@ from itertools import pairwise
 
 import pytest
 
-from aspen.base.limits import ROLLBACK_GAP, ROLLBACKS_KEPT
+from aspen.cluster.numbering import ROLLBACK_GAP
 from aspen.errors import KeyValueStoreError
 from aspen.state.kv.commands import LeaseGrant
+from aspen.state.kv.revisions import ROLLBACKS_KEPT
 from tests.support.state.state_member import Member, packet
 
 NEW = 3 + ROLLBACK_GAP + 1

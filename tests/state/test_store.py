@@ -8,10 +8,10 @@ from contextlib import closing
 import lmdb
 import pytest
 
-from aspen.base.limits import LMDB_IDLE_READS, LMDB_READERS, LMDB_READERS_BYTES
 from aspen.errors import InvariantViolation, StorageError, StorageFull
 from aspen.identity import Identity
-from aspen.state.store.environment import DataDirectoryLock, Store
+from aspen.state.store.environment import LMDB_READERS, LMDB_READERS_BYTES, DataDirectoryLock, Store
+from aspen.state.store.idle_reads import LMDB_IDLE_READS
 from aspen.state.store.status_page import GENERATION, StatusPage
 from tests.support.state.state_member import Member
 from tests.support.state.stores import opened, put, rows

@@ -1,8 +1,10 @@
-"""Every tunable limit in Aspen, in one module for each area.
+"""The limits that shape the system, in one module for each area.
 
-The suffix of a name is its unit, and a name without a suffix is a count. A limit is defined here even if only
-one module uses it, so that this package gives a complete picture of sizes and timeouts. Import limits from
-this package rather than from its modules.
+A limit is here if the manual lists it, if several modules or a test's override depend on it, or if it must
+keep a relation to such a limit. Any other constant lives in the module that uses it.
+
+The suffix of a name is its unit, and a name without a suffix is a count. Import limits from this package
+rather than from its modules.
 
 If users can reach a limit, add it to `scripts/limits.md.in`, from which the manual's list is generated.
 

@@ -17,8 +17,6 @@ CHECK_THRESHOLD: Final = 3
 CHECK_THRESHOLD_MAX: Final = 100
 # The default TTL of the DNS records of checked addresses.
 CHECK_TTL_S: Final = 30
-# The maximum length of a check's URL, and of the text that a response must contain.
-CHECK_TEXT_CHARS: Final = 1_000
 # The maximum size of a service's configuration in a request.
 CHECK_CONFIG_BYTES: Final = 196_608
 # The cluster checks at most this many addresses in total.
@@ -26,8 +24,6 @@ CHECK_ADDRESSES: Final = 2_000
 # Each voter starts at most this many probes per second, because they run in the same process as Raft. That
 # allows for 600 addresses at the default interval.
 CHECK_PROBES_PER_S: Final = 120
-# Probes that are due within the same period of this length start together.
-CHECK_BATCH_MS: Final = 200
 
 # --- Probes and verdicts ----------------------------------------------------------------------
 
@@ -35,29 +31,20 @@ CHECK_BATCH_MS: Final = 200
 CHECK_BODY_BYTES: Final = 65_536
 # It reads at most this much of a response. That leaves room for the 300 KiB of headers that curl accepts.
 CHECK_RESPONSE_BYTES: Final = 524_288
-# It yields to the event loop after this many lines of a response.
-CHECK_BATCH_LINES: Final = 200
 # The check of an instance that registers itself follows at most this many redirects.
 CHECK_REDIRECTS: Final = 10
 # A process that registers instances runs at most this many of their commands at a time.
 CHECK_COMMANDS: Final = 64
-# A probe doesn't count if it overlaps a silence of the quorum that exceeds both this time and two heartbeats.
-CHECK_SILENCE_MS: Final = 1_000
 # After a silence of this length, a node reports that failover has stopped, and its verdicts are void.
 CHECK_OUTAGE_MS: Final = 10_000
 # The reason for a failure is truncated to this length.
 CHECK_OUTPUT_CHARS: Final = 100
-# A voter without a route to an address looks up the routes to this many of the service's other addresses, to
-# find out whether it lacks the whole address family.
-CHECK_ROUTE_LOOKUPS: Final = 4
 # At this interval, voters publish changed verdicts, and the leader acts on them.
 CHECK_POLL_MS: Final = 200
 # While no address is checked, the leader looks for the leftovers of removed checks at this interval.
 CHECK_IDLE_POLL_MS: Final = 60_000
 # Every node compares the services with the verdicts at this interval.
 CHECK_COMPARE_MS: Final = 1_000
-# The leader updates this many services concurrently.
-CHECK_CONCURRENT_SERVICES: Final = 16
 # A voter's verdicts expire this long after it last renewed them.
 CHECK_LEASE_MS: Final = 10_000
 # Health reports a ballot that takes this long to commit. A failover needs two more commits, so the report
@@ -75,18 +62,9 @@ CHECK_REMOVE_MS: Final = 2_000
 
 # --- Command line -----------------------------------------------------------------------------
 
-# While it waits for the first results, `aspen service check` updates its progress bar at this interval.
-CHECK_PROGRESS_MS: Final = 500
-# A message names at most this many addresses.
-CHECK_LISTED_ADDRESSES: Final = 10
-
 # `aspen service register --file` reads files of at most this size, with at most this many instances in total.
 CHECK_FILE_BYTES: Final = 4_194_304
 CHECK_FILE_INSTANCES: Final = 1_000
-# After an error, it tries to register an instance again at this interval.
-CHECK_FILE_RETRY_MS: Final = 2_000
-# The request body of a check in such a file may have this size, which fits into one frame of HTTP/2.
-CHECK_REQUEST_BYTES: Final = 16_384
 
 # These relations must hold however the values above are tuned.
 assert CHECK_CONFIG_BYTES < SETTING_VALUE_BYTES

@@ -2,38 +2,20 @@
 
 from typing import Final
 
-from aspen.base.limits.raft import SNAPSHOT_FRAME_BYTES
-
 # --- Clocks ------------------------------------------------------------------------------------
 
 # Two clocks agree if they differ by less than this. If one clock changes by more than this, it has *jumped*.
 CLOCK_TOLERANCE_MS: Final = 5_000
-# The time shared with the DNS workers is updated at this interval.
-CLOCK_TICK_MS: Final = 100
 # Each member's clock is probed at this interval.
 CLOCK_PROBE_MS: Final = 1_000
 # A probe whose round trip takes longer than this is discarded, because its clock reading is imprecise.
 CLOCK_ROUND_TRIP_MS: Final = 2_000
-# The last reading from an unreachable member stays valid for this long.
-CLOCK_READING_TTL_MS: Final = 3_600_000
-# A reading that disagrees with the cluster's time stays valid only for this long.
-CLOCK_OUTLIER_TTL_MS: Final = 10_000
-# A leader whose clock is wrong attempts a leadership transfer at this interval.
-CLOCK_HANDOVER_MS: Final = 5_000
-# The leader checks at this interval whether the time stored in the replicated state lies in the future.
-CLOCK_REPAIR_MS: Final = 250
 # If the stored time is more than this far in the future, the leader rewinds it.
 CLOCK_REWIND_MS: Final = 30_000
 # This is 2026-01-01 in Unix time. A clock that shows an earlier date is assumed never to have been set.
 CLOCK_EARLIEST_MS: Final = 1_767_225_600_000
 # The current time is saved to the data directory at this interval.
 CLOCK_SAVE_MS: Final = 600_000
-# If the clock at startup is more than this ahead of the saved time, it is treated as having jumped.
-CLOCK_DOWNTIME_MS: Final = 2 * CLOCK_SAVE_MS
-# Maximum number of forward clock jumps that are recorded. To stay within it, the oldest two are merged.
-CLOCK_JUMPS: Final = 64
-# Key rollovers pause for at most this long after a forward jump.
-CLOCK_SETTLE_MS: Final = 86_400_000
 
 # --- Voter replacement and initial sync --------------------------------------------------------
 
@@ -44,20 +26,11 @@ REPLACE_AFTER_MAX_S: Final = 30 * 86_400
 REPLACE_ANNOUNCE_MS: Final = 10_000
 # The leader checks for unreachable voters at this interval.
 REPLACE_POLL_MS: Final = 5_000
-# A node that has no data yet catches up by waiting for a read barrier. It retries a failed one after this
-# delay.
-INITIAL_SYNC_RETRY_MS: Final = 20
 
 # --- Backups -----------------------------------------------------------------------------------
 
-# Maximum size of the first and the last frame of a backup.
-BACKUP_HEADER_BYTES: Final = 65_536
-# Maximum size of a chunk, both compressed and uncompressed.
-BACKUP_CHUNK_BYTES: Final = SNAPSHOT_FRAME_BYTES
 # Maximum number of concurrent backups per node. Each one holds a read transaction open.
 BACKUPS: Final = 1
-# A backup file is read in blocks of this size.
-BACKUP_READ_BYTES: Final = 262_144
 # A restore commits this many chunks per transaction.
 BACKUP_COMMIT_CHUNKS: Final = 32
 
@@ -65,27 +38,11 @@ BACKUP_COMMIT_CHUNKS: Final = 32
 
 # The cluster's feature level is the newest set of features that all its members support.
 
-# Members check at this interval whether the cluster's feature level can be raised.
-CLUSTER_LEVEL_CHECK_MS: Final = 5_000
 # A member checks at this shorter interval while it supports a higher level than the cluster uses. That is
 # the case in a new cluster, for example. It also does while it has no leader to publish its settings to.
 CLUSTER_LEVEL_FAST_CHECK_MS: Final = 200
-# A member that has failed to publish its level tries again after this time.
-CLUSTER_LEVEL_RETRY_MS: Final = 1_000
 # While the level may still be rising, a write waits this long for it.
 CLUSTER_LEVEL_WAIT_MS: Final = 5_000
-
-# --- Members with different settings -----------------------------------------------------------
-
-# A member tells the others at most this many entries of `allowed_keys`, `forward_for` and `subnet_from`.
-MEMBER_CONFIG_ITEMS: Final = 1_000
-# The leader checks at this interval whether another voter has settings that it lacks and the data needs.
-SETTINGS_HANDOVER_CHECK_MS: Final = 500
-# It hands over once that has lasted this long. The other voter may be shutting down, or about to publish a
-# change of the shared settings.
-SETTINGS_HANDOVER_DELAY_MS: Final = 3_000
-# The rate per second and the burst size of one node's handovers.
-SETTINGS_HANDOVER_RATE: Final = (1 / 120, 3)
 
 # --- State hash checks -------------------------------------------------------------------------
 
@@ -106,15 +63,10 @@ HASH_CHECKS_KEPT: Final = 64
 HASH_BATCH_BYTES: Final = 1_048_576
 HASH_BATCH_PAIRS: Final = 512
 HASH_BATCH_SLEEP_MS: Final = 0.5
-# The default and maximum interval between periodic checks.
-HASH_CHECK_INTERVAL_S: Final = 300
-HASH_CHECK_INTERVAL_MAX_S: Final = 30 * 86_400
 # Checks run at this shorter interval while the hashes differ.
 HASH_RECHECK_MS: Final = 10_000
 # After computing a hash, the leader waits for at least this multiple of the computation time.
 HASH_CHECK_IDLE_FACTOR: Final = 50
-# The leader tests at this interval whether the next check is due.
-HASH_CHECK_POLL_MS: Final = 500
 # A node tests at this interval whether a scan is due. If it is damaged, it also asks who is intact.
 REPAIR_ROUND_MS: int = 250
 # A repair waits this long for an offer, and again for the log to reach the snapshot.
@@ -124,6 +76,3 @@ REPAIR_POLL_MS: Final = 50
 # The first and the longest pause between the attempts to repair a store.
 REPAIR_RETRY_MS: int = 1_000
 REPAIR_RETRY_MAX_MS: Final = 60_000
-# A node remembers at most this many repairs, for this long. More than one is a problem.
-REPAIRS_KEPT: Final = 100
-REPAIRS_KEPT_DAYS: Final = 30

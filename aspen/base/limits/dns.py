@@ -30,26 +30,13 @@ DNS_UDP_LARGE_CLIENTS: Final = 4_096
 DNS_TCP_MESSAGE_BYTES: Final = 65_535
 # Queries larger than this are rejected as malformed.
 DNS_QUERY_BYTES: Final = 4_096
-# Replies over encrypted transports are padded to a multiple of this size (RFC 8467 §4.1).
-DNS_PADDING_BLOCK_BYTES: Final = 468
 
 # --- TTLs and synthesized records ---
 
 # The negative-caching TTL. It is short because clients often look up a key just before it is published.
 DNS_NEGATIVE_TTL_S: Final = 3
-# The TTL of the records that are synthesized for cluster members. iroh uses the same value.
-DNS_MEMBERS_TTL_S: Final = 30
-# The TTL of the names that follow the ready members.
-DNS_READY_TTL_S: Final = 10
-# The TTL of TXT records that expose the key-value store.
-DNS_KV_TTL_S: Final = 5
 # Larger values in the key-value store are not exposed in DNS.
 DNS_KV_TEXT_BYTES: Final = 4_096
-# HTTP caches may keep a DNS-over-HTTPS response for at most this long, regardless of its TTL.
-DOH_MAX_AGE_S: Final = 604_800
-# The `Cache-Control` header is remembered for this many DoH replies of at most this size.
-DOH_REMEMBERED_REPLIES: Final = 8_192
-DOH_REMEMBERED_REPLY_BYTES: Final = 512
 
 # --- TCP ---
 
@@ -63,39 +50,18 @@ DNS_TCP_READ_MS: int = 5_000
 # A client that doesn't read its replies for this long is disconnected. Even steady reading shows only in
 # steps, because the client's kernel reopens its window by about 100 KB at a time.
 DNS_TCP_WRITE_MS: int = 30_000
-# The kernel is asked whether it has sent the end of a transfer at intervals that double within this range.
-DNS_TCP_SENT_POLL_MIN_MS: Final = 1
-DNS_TCP_SENT_POLL_MAX_MS: Final = 250
-# When this much data is buffered for a client, the server stops answering until the client reads it.
-DNS_TCP_WRITE_BYTES: Final = 262_144
-# After this many pipelined queries, a connection yields to the event loop.
-DNS_TCP_PIPELINE: Final = 128
-# The maximum number of concurrent slow requests, such as transfers and updates, on one connection.
-DNS_TCP_DEFERRED: Final = 16
 
 # --- Caches in each process that answers queries ---
 
 # The memory of the reply cache, which has room for about 60,000 unsigned replies.
 DNS_CACHE_BYTES: int = 28 * 1_048_576
-# A larger reply is not cached.
-DNS_CACHE_ENTRY_BYTES: Final = 16_384
-# A UDP worker reads the packets behind its cached replies again after this time.
-DNS_CACHE_LIFE_MS: Final = 5_000
 # The size of the ring buffer that notifies workers of changed pkarr packets. If it overflows, the workers
 # read all packets again.
 DNS_CHANGE_RING_SIZE: Final = 4_096
 # The maximum number of zones and parent names that the reply cache remembers. A zone counts twice.
 DNS_ZONE_LOOKUPS: Final = 24_576
-# This many zones in one snapshot keep a cursor and the decoded records of their apex.
-DNS_REUSED_READERS: Final = 128
-# The maximum number of Client Subnet options whose views are remembered.
-DNS_CACHED_SUBNETS: Final = 4_096
 # A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
 DNS_INDEX_LOOKUPS_PER_RECORD: int = 8
-# The maximum size of such a variant, because the worker answers nothing while it reads the names.
-DNS_INDEXED_VARIANT_RECORDS: Final = 10_000
-# The maximum size of all such variants together.
-DNS_INDEXED_RECORDS: Final = 50_000
 
 # The maximum number of views, and of the networks, TSIG keys and secondaries in all views together. Every
 # process that answers queries rebuilds its table of networks when a view changes.
@@ -103,33 +69,6 @@ VIEWS: Final = 256
 VIEW_NETWORKS: Final = 4_096
 VIEW_KEYS: Final = 256
 VIEW_SECONDARIES: Final = 256
-# How often a node tries to store a change of views while other nodes keep changing them.
-VIEW_CHANGE_ATTEMPTS: Final = 20
-
-# --- DNS cookies ---
-
-# The lifetime of a server cookie (RFC 9018 §4.3).
-DNS_COOKIE_LIFE_S: Final = 3_600
-# A cookie's timestamp may be this far in the future, to allow for clock skew between members.
-DNS_COOKIE_FUTURE_S: Final = 300
-# A client whose cookie is older than this gets a new one.
-DNS_COOKIE_RENEW_S: Final = 1_800
-# Each UDP worker caches this many verified cookies, which takes 3 MB.
-DNS_COOKIE_CACHE_ENTRIES: Final = 16_384
-# The cookie secret is rotated at this interval. RFC 7873 §7.1 allows up to 26 hours.
-DNS_COOKIE_SECRET_MS: Final = 86_400_000
-# The leader checks at this interval whether the secret is due for rotation.
-DNS_COOKIE_CHECK_MS: Final = 1_000
-
-# --- Response rate limiting ---
-
-# The number of token buckets in each worker. A reply's bucket is chosen by hashing the client's network and
-# the class of the response.
-DNS_RRL_BUCKETS: Final = 16_384
-# The maximum number of client networks that each worker tracks.
-DNS_RRL_PREFIXES: Final = 4_096
-# A client may receive this many seconds' worth of replies in one burst.
-DNS_RRL_WINDOW_S: Final = 1
 
 # --- UDP workers ---
 
@@ -137,25 +76,15 @@ DNS_RRL_WINDOW_S: Final = 1
 DNS_WORKERS: Final = 64
 # The interval of a worker's periodic work.
 DNS_TICK_MS: Final = 1_000
-# A crashed worker is restarted with exponential backoff between these delays.
-DNS_WORKER_RESTART_MIN_MS: Final = 100
-DNS_WORKER_RESTART_MAX_MS: Final = 5_000
 # A worker that sends no heartbeat for this long is considered stuck.
 DNS_WORKER_STUCK_MS: Final = 10_000
-# The node reports its health as `degraded` for this long after a worker restart.
-DNS_WORKER_DEGRADED_MS: Final = 300_000
 # A worker that hasn't exited this long after being asked to stop is killed.
 DNS_WORKER_STOP_MS: Final = 2_000
 # If the previous node process was killed, its workers may still hold the port. A starting node waits this
 # long for them to exit. That can take about a second if a worker was killed in the middle of its startup.
 DNS_BIND_MS: Final = 2_000
-# The kernel buffer size requested for each UDP socket.
-DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
 # The maximum number of datagrams received or sent in one system call.
 DNS_UDP_BATCH: Final = 32
-# Above this rate, a worker pauses for this long after a small batch.
-DNS_UDP_BUSY_PER_S: Final = 50_000
-DNS_UDP_PAUSE_US: Final = 100
 # The period over which such rates are measured.
 DNS_BATCH_WINDOW_MS: int = 50
 # A failure to read the local database is logged at most once in this interval.
@@ -181,13 +110,8 @@ DNS_UPSTREAM_NEXT_MS: int = 800
 DNS_UPSTREAM_RESEND_MS: int = 800
 # A question fails after this time, or as soon afterwards as every resolver has had its turn.
 DNS_UPSTREAM_TIMEOUT_MS: int = 2_500
-# The precision of these three times.
-DNS_UPSTREAM_TIMER_MS: Final = 10
 # A resolver that is silent or refuses queries is probed at this interval.
 DNS_UPSTREAM_PROBE_MS: int = 2_000
-# After a question that came back from a resolver has timed out, that resolver's retries fail at once for this
-# long.
-DNS_UPSTREAM_LOOP_MS: Final = 1_000
 # The sustained rate and the burst size of the queries that one node forwards.
 DNS_UPSTREAM_PER_S: float = 7_500
 DNS_UPSTREAM_BURST: int = 2_000
@@ -201,13 +125,6 @@ DNS_UPSTREAM_DATAGRAMS_BURST: int = 4_000
 # Above this rate, the node process reads queries and responses only at intervals.
 DNS_UPSTREAM_BATCH_PER_S: int = 2_000
 DNS_UPSTREAM_BATCH_MS: Final = 2
-# A worker that passes on queries at that rate pauses for this long after a small batch.
-DNS_UPSTREAM_PAUSE_US: Final = 1_000
-# The maximum number of responses from one list of resolvers that an iteration of the event loop handles.
-DNS_UPSTREAM_BATCH_RESPONSES: Final = 256
-# While this much kernel memory is queued for the node process, a worker limits each client to that rate.
-# A typical query takes about 770 bytes.
-DNS_UPSTREAM_BACKLOG_BYTES: Final = 768 * 1_024
 # The maximum number of queries that wait for a resolver. One client can have at most half of them.
 DNS_UPSTREAM_WAITING: int = 2_048
 # A waiting query has a socket for each resolver that it has asked. If the process may open fewer than this
@@ -215,32 +132,19 @@ DNS_UPSTREAM_WAITING: int = 2_048
 DNS_UPSTREAM_FILES_PER_SLOT: Final = 20
 DNS_UPSTREAM_WAITING_MIN: Final = 512
 FORWARD_RULES_WAITING_MIN: Final = 384
-# The maximum number of TCP connections to resolvers. This also limits how many large responses are parsed in
-# one iteration of the event loop.
-DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
-# A longer datagram from a resolver is treated as truncated.
-DNS_UPSTREAM_UDP_BYTES: Final = 4_096
 # A response with more records is rejected, because processing it would delay Raft.
 DNS_UPSTREAM_RECORDS: Final = 1_024
-# The maximum number of aliases in one response of a resolver.
-DNS_UPSTREAM_CNAME_CHAIN: Final = 32
 # A chain of aliases may leave the cluster's names this many times.
 DNS_UPSTREAM_CROSSINGS: Final = 4
 # The maximum number of forwarding rules.
 FORWARD_RULE_COUNT: Final = 256
 # The maximum number of queries that wait for the servers of all rules, besides `DNS_UPSTREAM_WAITING`.
 FORWARD_RULES_WAITING: int = 2_048
-# The health check names at most this many faulty servers of rules.
-FORWARD_REPORTED_FAULTS: Final = 8
-# How often storing a rule is attempted while other nodes keep changing the rules.
-FORWARD_CHANGE_ATTEMPTS: Final = 16
 
 # --- Stale data ---
 
 # A node checks at this interval whether it is in contact with its cluster.
 DNS_STALENESS_POLL_MS: Final = 500
-# After this long without contact, answers are marked as stale with an Extended DNS Error.
-DNS_MAX_STALE_MS: Final = 60_000
 
 # --- Outgoing queries ---
 
@@ -250,8 +154,6 @@ DNS_QUERY_ATTEMPTS: Final = 2
 # A server that didn't respond is tried last for this long. A process remembers this many for each transport.
 DNS_SILENT_SERVER_MS: int = 30_000
 DNS_SILENT_SERVERS: Final = 1_024
-# A DNS query for a pkarr key that isn't stored here waits this long for the key to be looked up in the DHT.
-DNS_DHT_WAIT_MS: Final = 2_500
 
 # --- DNS over QUIC ---
 
@@ -268,8 +170,6 @@ DOQ_STREAMS: Final = 64
 DOQ_STREAM_BYTES: Final = 2 + 65_535
 # The maximum amount of received but unprocessed data on one connection.
 DOQ_WINDOW_BYTES: Final = 262_144
-# A connection with more unacknowledged reply data than this is closed.
-DOQ_SEND_BYTES: Final = 1_048_576
 # A connection is closed after this long without a datagram.
 DOQ_IDLE_MS: Final = 10_000
 # A connection is closed after this long without a query, even if the client sends other traffic.
@@ -277,8 +177,6 @@ DOQ_QUERY_IDLE_MS: Final = 30_000
 
 # --- Query log ---
 
-# Lines are buffered for this long before they are written.
-QUERY_LOG_FLUSH_MS: Final = 200
 # The maximum number of lines per second. Further queries are only counted.
 QUERY_LOG_PER_S: Final = 10_000
 # Queries are counted per zone for up to this many zones. All further zones share one counter.
@@ -294,20 +192,12 @@ QUERY_SAMPLES_PER_S = 5_000
 QUERY_EXACT_PER_S = 300
 # Counts stay exact during a burst of this many further queries.
 QUERY_EXACT_BURST = 5_000
-# A busy process collects samples for this long before it reports them.
-QUERY_REPORT_MS: Final = 100
 # The maximum number of samples in a report.
 QUERY_REPORT_SAMPLES: Final = 64
 # The maximum size of a message between a worker's sampler and the node process, in either direction.
 QUERY_MESSAGE_BYTES: Final = 96 * 1_024
-# A worker keeps this much of its reports while the node process is busy.
-QUERY_BACKLOG_BYTES: Final = 1_024 * 1_024
 # The room for names in each time bucket. A name takes 25 bytes more than its length.
 QUERY_NAME_TABLE_BYTES: Final = 288 * 1_024
-# The room for each of a bucket's other tables that are kept by zone, such as that of the clients.
-QUERY_TABLE_BYTES: Final = 96 * 1_024
-# The room for the types, and for the response codes, of the node as a whole.
-QUERY_NODE_TABLE_BYTES: Final = 8 * 1_024
 # The maximum number of rows, and their size, in each ranking that a node contributes to a summary.
 QUERY_SUMMARY_ROWS: Final = 5_000
 QUERY_RANKING_BYTES: Final = 256 * 1_024
@@ -320,8 +210,6 @@ QUERY_WATCH_BURST = 1_000
 # A watch shows up to this many records of an answer, if they are within the first bytes of the reply.
 QUERY_WATCH_ANSWERS: Final = 4
 QUERY_WATCH_REPLY_BYTES: Final = 768
-# The maximum number of entries that a watch returns at once.
-QUERY_WATCH_BATCH: Final = 100
 # The room for the names of zones and views in a watch's filter. Beyond it, only the node process checks them.
 QUERY_FILTER_BYTES: Final = 4_096
 
@@ -338,7 +226,6 @@ assert DNS_CHANGE_RING_SIZE % 4 == 0  # The status page works with halves and qu
 assert QUERY_REPORT_SAMPLES * (QUERY_WATCH_REPLY_BYTES + DNS_NAME_BYTES + 128) < QUERY_MESSAGE_BYTES
 assert QUERY_WATCHES * (QUERY_FILTER_BYTES + 1_024) < QUERY_MESSAGE_BYTES
 assert DNS_ZONE_LOOKUPS > 2 * ZONES  # The cache has room for every zone.
-assert DNS_COOKIE_RENEW_S < DNS_COOKIE_LIFE_S
 assert PKARR_PAYLOAD_BYTES == 1_072 < DNS_TCP_MESSAGE_BYTES
 assert DOQ_STREAM_BYTES == 2 + DNS_TCP_MESSAGE_BYTES < DOQ_WINDOW_BYTES
 assert DOQ_RETRY_ABOVE < DOQ_HANDSHAKES < DOQ_CONNECTIONS

@@ -32,9 +32,6 @@ DNSSEC_WARN_S: Final = 3 * 86_400
 # The TTL of the DNSKEY, CDS and CDNSKEY records.
 DNSSEC_DNSKEY_TTL_S: Final = 3_600
 
-# The time allowed for a change to reach every member of the cluster.
-DNSSEC_PROPAGATION_S: Final = 3_600
-
 # The clock difference allowed between one leader and the next.
 DNSSEC_CLOCK_SKEW_S: Final = 600
 
@@ -46,9 +43,6 @@ DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_MAX_CACHE_TTL_S
 
 # The TTL assumed for a DS record whose real TTL is unknown.
 DNSSEC_DS_TTL_S: Final = 86_400
-
-# While no rollover is in progress, a zone's DS record is checked at this interval.
-DNSSEC_DS_CHECK_MS: Final = 21_600_000
 
 # The allowed range for a key's lifetime. The minimum leaves room for a rollover, which takes up to ten days.
 DNSSEC_LIFETIME_MIN_S: Final = 14 * 86_400
@@ -62,14 +56,6 @@ DNSSEC_PARENT_MAX_S: Final = 3_600
 # At most this many of a zone's nameservers are queried.
 DNSSEC_PARENT_SERVERS: Final = 32
 
-# A question that any of a zone's nameservers can answer is sent to this many, chosen at random.
-DNSSEC_SAMPLE_SERVERS: Final = 3
-
-# A rollover is reported as stuck when it has waited this long for another server to publish a change, or
-# for the shorter time if that server can't be asked.
-DNSSEC_STUCK_S: Final = 2 * 86_400
-DNSSEC_STUCK_SILENT_S: Final = 3_600
-
 # The parents of this many zones can be queried concurrently.
 DNSSEC_PARENT_ZONES: Final = 16
 
@@ -78,32 +64,17 @@ DNSSEC_PARENT_CHECKS_PER_S: Final = 20
 
 # At this interval, the leader checks whether any rollover can advance.
 DNSSEC_ROLLOVER_MS: Final = 60_000
-# At this interval, it checks whether the members' origins have changed.
-DNSSEC_ORIGINS_MS: Final = 1_000
 
 # --- Signing changes ------------------------------------------------------------------------------
 
 # A node queues at most this many changes for one signed zone.
 DNSSEC_QUEUED_CHANGES: Final = 8_192
 
-# Up to this many changes from different requests are batched into one command.
-DNSSEC_BATCH_CHANGES: Final = 200
-
 # A command with more changes than this is signed in a thread.
 DNSSEC_INLINE_CHANGES: Final = 20
 
-# Signing a whole zone takes this many names at a time, and looks for other work after this long.
-DNSSEC_SIGN_NAMES: Final = 4
-DNSSEC_SIGN_SLICE_MS: Final = 0.35
-
 # How long a client waits for a whole zone to be signed.
 DNSSEC_SIGN_MS: Final = 1_800_000
-
-# This many loaded RSA keys are cached, so that they aren't validated again whenever a zone's key set changes.
-DNSSEC_RSA_KEYS: Final = 64
-
-# An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
-DNSSEC_PREVIOUS_KEYS: Final = 32
 
 # --- Online signing -------------------------------------------------------------------------------
 
@@ -111,21 +82,10 @@ DNSSEC_PREVIOUS_KEYS: Final = 32
 DNSSEC_ONLINE_S: Final = 2 * 86_400
 DNSSEC_ONLINE_STEP_S: Final = 86_400
 
-# Each process caches this many online signatures, which use at most 25 MB.
-DNSSEC_ONLINE_CACHE: Final = 32_768
-# That cache identifies an RRset with more records than this by its hash, instead of keeping the records.
-DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
-
-# The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
-DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
-
 # Each process creates at most this many signatures per second for UDP. Beyond that, clients must use TCP.
 DNSSEC_ONLINE_PER_S: Final = 2_000
 
 # --- Maintenance ----------------------------------------------------------------------------------
-
-# At this interval, the leader checks for signatures that are due for renewal.
-DNSSEC_RENEW_MS: Final = 600_000
 
 # A node runs its first such check this long after it first becomes the leader.
 DNSSEC_FIRST_SCAN_MS: Final = 5_000
@@ -133,16 +93,7 @@ DNSSEC_FIRST_SCAN_MS: Final = 5_000
 # A scan of a zone's signatures yields to the event loop after this many names.
 DNSSEC_SCAN_NAMES: Final = 50
 
-# One command renews the signatures of about this many names.
-DNSSEC_RENEW_NAMES: Final = 100
-
-# At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
-DNSSEC_REENCRYPT_MS: Final = 5_000
-
 # --- NSEC3 ----------------------------------------------------------------------------------------
-
-# This many NSEC3 hashes are cached.
-DNSSEC_HASHES: Final = 4_096
 
 # The maximum number of extra NSEC3 hash iterations. Validators treat a zone with more as unsigned.
 DNSSEC_ITERATIONS: Final = 150

@@ -10,12 +10,6 @@ TOKENS: Final = 1_000
 TOKEN_RESOURCES: Final = 64
 # Maximum lifetime of a token that expires.
 TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
-# Minimum length of a token secret that the user supplies. In hex, this is 128 bits.
-TOKEN_SECRET_MIN_CHARS: Final = 32
-# Maximum length of a token secret that the user supplies.
-TOKEN_SECRET_MAX_CHARS: Final = 128
-# A change to a token is tried this many times if other nodes keep changing tokens.
-TOKEN_CHANGE_ATTEMPTS: Final = 16
 # The cluster remembers this many revoked secrets of tokens and TSIG keys, and forgets the oldest.
 REVOKED_SECRETS_KEPT: Final = 2_000
 # The tokens of running requests are revalidated at this interval.
@@ -59,11 +53,6 @@ HTTP_SEND_MS: Final = 60_000
 # Idle timeout between requests. Load balancers keep idle connections for up to 600 seconds, and this timeout
 # is longer so that the load balancer is the side that closes them.
 HTTP_KEEPALIVE_MS: Final = 620_000
-# If a client half-closes after incomplete headers, the parser gets this long to report an error.
-HTTP_PARSER_GRACE_MS: Final = 10
-# A client that has half-closed its connection is sent one byte as a probe. Unless TCP acknowledges that byte
-# within this time, the client counts as disconnected.
-HTTP_PROBE_ACK_TIMEOUT_MS: Final = 1_000
 
 # --- Request sizes -----------------------------------------------------------------------------
 
@@ -79,9 +68,6 @@ HTTP_HEAD_BYTES: Final = 65_536
 HTTP_HEADERS: Final = 100
 HTTP_QUERY_PARAMETERS: Final = 16
 
-# The rate limit for one caller's `input_ignored` log entries. Routers repeat the same request indefinitely.
-IGNORED_INPUT_LOG_PER_S: Final = 1 / 60
-IGNORED_INPUT_LOG_BURST: Final = 10
 # Up to this much of a request body is buffered before the handler reads it.
 HTTP_READ_BUFFER_BYTES: Final = 65_536
 # The body of a rejected request is drained within these limits, so that the client receives the response.
@@ -105,8 +91,6 @@ RESPONSE_SMALL_BYTES: Final = 32_768
 RESPONSE_CHUNK_BYTES: Final = 1_048_576
 RESPONSE_LISTING_BYTES: Final = 4 * 1_048_576
 RESPONSE_PAGE_BYTES: Final = 14 * 1_048_576
-# The reservation for one change in a zone's history, which lists a page each of removed and added records.
-RESPONSE_ZONE_CHANGE_BYTES: Final = 48 * 1_048_576
 # Maximum number of requests that wait for the budget, and the longest time that each of them waits.
 RESPONSE_WAITERS: Final = 3_072
 RESPONSE_WAITERS_PER_CLIENT: Final = 2_048
@@ -114,8 +98,6 @@ RESPONSE_WAIT_MS: Final = 300_000
 # While other requests wait for its memory, a client must read this share of its reservation in each interval.
 RESPONSE_READ_SHARE: Final = 1 / 16
 RESPONSE_READ_CHECK_MS: Final = 3_000
-# The kernel accepts no more of a large response while it has this much left to send.
-RESPONSE_KERNEL_UNSENT_BYTES: Final = 65_536
 
 # --- Small requests ----------------------------------------------------------------------------
 
@@ -139,21 +121,8 @@ HTTP2_RESETS_PER_S: int = 50
 HTTP2_HEADER_BLOCK_BYTES: Final = 262_144
 # Maximum size of a header block after decompression, counting 32 bytes of overhead per field.
 HTTP2_HEADER_LIST_BYTES: Final = 524_288
-# This many decoded header blocks are cached, each with at most this size and this number of fields.
-HTTP2_CACHED_BLOCKS: Final = 4_096
-HTTP2_CACHED_BLOCK_BYTES: Final = 256
-HTTP2_CACHED_FIELDS: Final = 16
-# A request waits this long for a small body before its handler starts.
-HTTP2_BODY_WAIT_MS: Final = 50
-# A handler is paused while more than this much of its response is unsent.
-HTTP2_SEND_BUFFER_BYTES: Final = 65_536
 # Maximum unsent data across all streams of a listener. Above it, the longest-stalled stream is reset.
 HTTP2_UNSENT_BYTES: Final = 128 * 1_048_576
-# A response of at most this size takes less memory than its stream, and is left out of that count.
-HTTP2_UNCHARGED_BYTES: Final = 1_024
-# A single stream counts for at most this share of HTTP2_UNSENT_BYTES. Otherwise one large response, such as
-# an export, could exceed the limit by itself and be reset.
-HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 # Maximum number of PING, SETTINGS, WINDOW_UPDATE and empty DATA frames between two requests.
 HTTP2_IDLE_FRAMES: Final = 1_000
 
@@ -165,8 +134,6 @@ HTTP_STREAMS: Final = 1_024
 WATCHER_WAKE_BATCH: Final = 32
 # A stream sends a heartbeat after this long without an event.
 HTTP_HEARTBEAT_MS: Final = 15_000
-# Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.
-HTTP_HALF_CLOSED_HEARTBEAT_MS: Final = 250
 # Clients are told to wait this long before reconnecting.
 HTTP_STREAM_RETRY_MS: Final = 1_000
 

@@ -19,19 +19,11 @@ PKARR_EXPIRE_MAX_MS: Final = 60_000
 
 # Re-signed packets whose records are unchanged are collected and written at this interval.
 PKARR_RENEWAL_BATCH_MS: Final = 500
-# New packets are batched until the previous batch has been applied, but for at most this long.
-PKARR_ENTRY_WAIT_MS: Final = 20
-# While front-end workers expect more packets, a batch waits until it has this many, or for this long.
-PKARR_FILL_PACKETS: Final = 32
-PKARR_FILL_WAIT_MS: Final = 30
 
 # --- Capacity ---------------------------------------------------------------------------------
 
 # The default of the setting `max_packets`.
 PKARR_MAX_PACKETS: Final = 10_000_000
-# The default of the setting `max_mib`. This size plus the headroom (see below) is less than half of
-# `LMDB_MAP_BYTES`.
-PKARR_MAX_MIB: Final = 8_192
 # The *headroom* is the amount by which the store may exceed those two settings while the leader evicts
 # packets. The headroom in packets is a tenth of `max_packets`, and the headroom in bytes is twice `max_mib`.
 # Neither is less than its minimum below.
@@ -49,9 +41,6 @@ PKARR_HEADROOM_GAP_SHARE: Final = 7 / 8
 # of the rate per second and the burst size.
 PKARR_HEADROOM_ADDRESS_RATE: Final = (10, 100)
 PKARR_HEADROOM_NETWORK_RATE: Final = (40, 400)
-# The store counts as far from its limits while it has room for this many more packets and bytes.
-PKARR_FAR_PACKETS: Final = 100_000
-PKARR_FAR_BYTES: Final = 1024**3
 # The leader checks the size of the store at the first interval while the store is far from its limits, and at
 # the second interval otherwise.
 PKARR_CAPACITY_FAR_MS: Final = 1_000
@@ -59,45 +48,20 @@ PKARR_CAPACITY_NEAR_MS: Final = 50
 
 # --- Eviction ---------------------------------------------------------------------------------
 
-# When the table exceeds this multiple of `max_mib`, the leader samples packets to estimate their total size.
-PKARR_OVERSIZE_FACTOR: Final = 1.25
-# The leader then evicts packets until their total size is at most this share of `max_mib`. The share is how
-# full LMDB's pages normally are.
-PKARR_PAGE_FILL: Final = 2 / 3
-# The sample contains this many packets, or up to twice as many.
-PKARR_SAMPLED_PACKETS: Final = 4_096
-# A new sample is taken when the table has changed by its size divided by this value (1%).
-PKARR_RESAMPLE_DIVISOR: Final = 100
 # The first key from each client network is protected from eviction while it is among the newest keys. Their
 # number is the number of all keys divided by this value (10%).
 PKARR_NEWCOMER_DIVISOR: Final = 10
-# Keys are weighted by age when they are ranked for eviction. This is the ratio of the newest key's weight to
-# the oldest key's.
-PKARR_NEWEST_WEIGHT: Final = 64
 # An eviction scan reads this many keys per transaction from the list of evictable keys.
 PKARR_EVICTION_PAGE: Final = 512
-# A scan selects at most this many keys. Each takes about 150 bytes of memory.
-PKARR_EVICTED_PER_SCAN: Final = 1_000_000
 # After a scan, the leader waits for this multiple of the scan's duration.
 PKARR_EVICTION_IDLE_FACTOR: Final = 1
-# While the table exceeds `max_mib`, one command evicts at most the packet count divided by this value (1%).
-PKARR_EVICTION_STEP_DIVISOR: Final = 100
-# Evictions are logged at most once per this interval.
-PKARR_EVICTION_LOG_MS: Final = 60_000
 
 # --- HTTP routes of the pkarr relay -----------------------------------------------------------
 
-# The maximum size of the reason that is stored with a key on the allow list or the deny list.
-PKARR_REASON_BYTES: Final = 1_024
 # One client address may have this many watch streams open.
 PKARR_WATCHES_PER_CLIENT: Final = 32
 # A watch reads this many events before it yields to the event loop.
 PKARR_WATCH_BATCH: Final = 1_000
-# Refused publishers are a problem if there were some in this many seconds of the window.
-PKARR_REFUSING_SECONDS: Final = 15
-PKARR_REFUSAL_WINDOW_S: Final = 60
-# Refusals are tracked for at most this many clients.
-PKARR_REFUSED_CLIENTS: Final = 1_024
 # Each rate limiter tracks at most this many clients.
 RATE_LIMIT_PEERS: Final = 65_536
 # The `max-age` of `GET /{key}` is the packet's lowest TTL, clamped to this range.
@@ -107,9 +71,6 @@ PKARR_CACHE_MAX_MS: Final = 86_400_000
 # The default and the maximum number of packets in a page of the listing.
 PKARR_LIST_DEFAULT: Final = 100
 PKARR_LIST_MAX: Final = 1_000
-# A listing shows this many records of each packet, and this many characters of each record.
-PKARR_LIST_RECORDS: Final = 6
-PKARR_LIST_RECORD_CHARS: Final = 200
 # A page ends after this time, however few packets have matched its filters.
 PKARR_LIST_SCAN_MS: Final = 100
 # The listing reads this many rows in one step, between which other requests are served.
@@ -117,20 +78,8 @@ PKARR_LIST_SLICE: Final = 32
 
 # --- pkarr clients ----------------------------------------------------------------------------
 
-# The timeout for a request to a pkarr relay.
-PKARR_RELAY_MS: Final = 10_000
-# The timeout for resolving a key from all sources.
-PKARR_RESOLVE_MS: Final = 12_000
-# A node republishes its own packet at this interval.
-PKARR_REPUBLISH_MS: Final = 600_000
-# A failed publication is retried after this delay, which doubles with each further failure.
-PKARR_PUBLISH_RETRY_MS: Final = 1_000
-# After a failure, `aspen pkarr publish --every` tries again within this time.
-PKARR_COMMAND_RETRY_MS: Final = 30_000
 # The size of a file of records for one packet. It leaves plenty of room for comments.
 PKARR_RECORD_FILE_BYTES: Final = 65_536
-# A node re-signs its packet after this time, even if the records haven't changed.
-PKARR_RESIGN_MS: Final = 86_400_000
 
 # --- DHT lookups ------------------------------------------------------------------------------
 
@@ -140,32 +89,14 @@ DHT_CLOSEST: Final = 20
 DHT_ENOUGH_NODES: Final = 5
 # A lookup starts from this many known nodes.
 DHT_SEEDS: Final = 2 * DHT_CLOSEST
-# A lookup has at most this many queries in flight, not counting those that have stalled.
-DHT_LOOKUP_CONCURRENCY: Final = 16
 # The timeout for a single query.
 DHT_QUERY_MS: Final = 1_000
-# A query has *stalled* after this many average round trips, but not before its timeout divided by the second
-# value. The next node is then asked too.
-DHT_STALL_ROUND_TRIPS: Final = 2
-DHT_STALL_DIVISOR: Final = 5
-# A lookup waits for stalled queries only to this many closest nodes. Other clients store items on as few.
-DHT_AWAITED: Final = 8
-# After this time, a lookup no longer waits even for those, so that a DNS query gets its answer.
-DHT_HURRY_MS: Final = 2_000
 # A lookup checks at this interval whether a query has stalled, or may now be sent.
 DHT_TICK_MS: Final = 50
 # After this time, a lookup returns the best result that it has so far.
 DHT_LOOKUP_MS: Final = 8_000
 # After finding its first packet, a lookup continues for this long in case another node has a newer one.
 DHT_SETTLE_MS: Final = 500
-# A lookup sends at most this many queries, and tracks at most this many candidate nodes.
-DHT_LOOKUP_QUERIES: Final = 128
-DHT_LOOKUP_CANDIDATES: Final = 256
-# At most this many contacts are used from one response.
-DHT_CONTACTS_PER_ANSWER: Final = 20
-# The client trusts a report of its public address once this many nodes agree on it. The same number limits
-# how many different reported addresses are tracked.
-DHT_ADDRESS_REPORTERS: Final = 5
 # At most this many lookups run concurrently. Further ones are rejected.
 DHT_LOOKUPS: Final = 64
 # The client remembers this many responsive nodes as starting points for later lookups.
@@ -174,19 +105,8 @@ DHT_NODES: Final = 512
 DHT_NODE_QUERIES_PER_S: Final = 3.5
 DHT_NODE_BURST: Final = 12
 DHT_NODE_RESERVE: Final = 4
-# A lookup prefers to start from nodes that have used up at most this much of their burst.
-DHT_NODE_BUSY_QUERIES: Final = 3
-# The queries to this many nodes are counted.
-DHT_PACED_NODES: Final = 8_192
-# Larger datagrams are ignored.
-DHT_DATAGRAM_BYTES: Final = 4_096
-# The socket requests a receive buffer of this size. The kernel caps it at net.core.rmem_max.
-DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
 # The lookup cache holds this many results, both positive and negative.
 DHT_CACHE_ENTRIES: Final = 4_096
-# A packet, whether cached or stored, is looked up again after its lowest TTL, clamped to this range.
-DHT_CACHE_MIN_MS: Final = 30_000
-DHT_CACHE_MAX_MS: Final = 3_600_000
 # A negative result is cached for this long.
 DHT_NEGATIVE_MS: Final = 30_000
 # A request for a stored packet waits this long for a newer one. pkarr's clients time out after two seconds.
@@ -194,8 +114,6 @@ DHT_REFRESH_WAIT_MS: Final = 1_500
 
 # --- The connection to the DHT ----------------------------------------------------------------
 
-# The DHT counts as unreachable after this many attempts to join have failed in a row.
-DHT_JOIN_ATTEMPTS: Final = 3
 # The pause between two attempts.
 DHT_JOIN_PAUSE_MS: Final = 500
 # While the DHT is unreachable, the pause is longer by this time, unless a lookup is waiting.
@@ -208,15 +126,6 @@ DHT_BOOTSTRAP_RETRY_MS: Final = 10_000
 
 # --- Publishing to the DHT --------------------------------------------------------------------
 
-# The default and the maximum of the setting `dht_publish_per_sec`.
-DHT_PUBLISH_PER_S: Final = 60
-DHT_PUBLISH_MAX_PER_S: Final = 1_000
-# The number of concurrent publications is limited to the publication rate multiplied by this time.
-DHT_PUBLISH_OVERLAP_S: Final = 8
-# A DHT counts as small while the client knows fewer nodes than this.
-DHT_SMALL_NODES: Final = DHT_NODES // 2
-# In a small DHT, no publication starts while this many are waiting for nodes that have been asked too often.
-DHT_PUBLISH_HELD: Final = 3
 # A failed publication is queued again after a delay that doubles within this range.
 DHT_RETRY_MIN_MS: Final = 2_000
 DHT_RETRY_MAX_MS: Final = 30_000
@@ -224,16 +133,10 @@ DHT_RETRY_MAX_MS: Final = 30_000
 DHT_PUBLISH_ATTEMPTS: Final = 20
 # The publication queue has one *lane* for each priority. Each lane holds at most this many packets.
 DHT_PUBLISH_LANE_SIZE: Final = 8_192
-# Publications that a client is waiting for may start this much earlier than the rate limit would allow.
-DHT_PUBLISH_BORROW_MS: Final = 1_000
-# If a busy event loop delays publications, the publisher makes up for at most this much lost time.
-DHT_PUBLISH_CATCH_UP_MS: Final = 250
 # If a client keeps sending an identical packet, the first `DHT_REPEAT_BURST` copies are published. After
 # that, one copy is published every `DHT_REPEAT_MS`.
 DHT_REPEAT_BURST: Final = 5
 DHT_REPEAT_MS: Final = 10_000
-# libtorrent nodes reject a packet with a larger DNS message, because they count its length prefix too.
-DHT_LIBTORRENT_MESSAGE_BYTES: Final = 996
 # `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
 DHT_REPORT_MS: int = 1_500
 # The last part of `DHT_REPORT_MS` is reserved for storing the packet on the DHT nodes found so far.
@@ -245,27 +148,10 @@ DHT_REPORT_STORE_MS: Final = 400
 DHT_ITEM_LIFE_MS: Final = 7_200_000
 # At this interval, the leader starts a *round*, in which it republishes the stored packets.
 DHT_REPUBLISH_MS: Final = DHT_ITEM_LIFE_MS // 2
-# A round that takes longer than this is logged.
-DHT_REPUBLISH_SLOW_MS: Final = DHT_REPUBLISH_MS + 300_000
-# A late round goes at this multiple of its usual rate, and at least at the pace of this many packets a round.
-DHT_REPUBLISH_CATCH_UP: Final = 2
-DHT_REPUBLISH_MIN_PACE: Final = 360
 # A packet whose turn is this late is about to expire, and is limited only by `dht_publish_per_sec`.
 DHT_REPUBLISH_URGENT_MS: Final = 2_700_000
-# A round's position waits for this many attempts to publish a packet.
-DHT_REPUBLISH_AWAITED_ATTEMPTS: Final = 3
-# A round reads this many packets at a time.
-DHT_REPUBLISH_PAGE: Final = 16
 # A round skips packets that this node has published within this time.
 DHT_REPUBLISH_SKIP_MS: Final = 300_000
-# A round's unfinished publications are limited to the publication rate multiplied by this time.
-DHT_REPUBLISH_PENDING_S: Final = 20
-# The leader saves the round's progress to the Raft log at this interval.
-DHT_REPUBLISH_SAVE_MS: Final = 120_000
-# A new leader saves more often. Its interval is at most its time as the leader divided by this value.
-DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
-# The leader queues more packets for the round at this interval.
-DHT_REPUBLISH_TICK_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert DHT_NODE_BURST + 10 * DHT_NODE_QUERIES_PER_S < 50  # libtorrent bans at 50 messages in ten seconds.

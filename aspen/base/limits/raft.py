@@ -26,24 +26,8 @@ RAFT_FRAME_BYTES: Final = 8 * 1_048_576
 RAFT_INFLIGHT_MESSAGES: Final = 256
 RAFT_INFLIGHT_BYTES: Final = 16 * 1_048_576
 
-# The leader drops proposals while its uncommitted entries exceed this size.
-RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
-
 # Maximum size of the committed entries that are handed to the state machine at a time.
 RAFT_COMMITTED_BYTES_PER_READY: Final = 4 * 1_048_576
-
-# The leader delays a message that only announces a new commit index by this long. If an append follows in the
-# meantime, the append carries the commit index and the message is saved.
-RAFT_COMMIT_NOTICE_MS: Final = 5
-
-# That delay doesn't apply to a follower that has forwarded a request within this time, because the follower's
-# client is probably waiting for the commit.
-RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
-
-# At most this many appends may be queued for the disk. A full queue also delays heartbeats, so the limit must
-# exceed what a busy node produces during one slow fsync. The queue needs no limit in bytes, because
-# `RAFT_UNCOMMITTED_BYTES` and `RAFT_INFLIGHT_BYTES` already bound its size.
-RAFT_BATCHES_IN_FLIGHT: Final = 8_192
 
 # --- Proposals and reads -------------------------------------------------------------------------
 
@@ -61,27 +45,14 @@ RAFT_HELD_BYTES: int = 64 * 1_048_576
 # A write times out after this long. If it was already proposed by then, it may or may not be committed.
 RAFT_PROPOSE_MS: Final = 4_000
 
-# The time limits of writes and reads allow for an election timeout of up to this long. With a longer one,
-# they grow by twice the difference, because an election with a split vote takes two timeouts.
-RAFT_USUAL_ELECTION_MS: Final = 3_000
-
-# A write also gets the time that its command needs to cross a link of this speed.
-RAFT_SLOW_LINK_BYTES_PER_MS: Final = 50
-
 # Together, these two rules add at most this much, so that a node responds before its client gives up.
 RAFT_EXTRA_WAIT_MS: Final = 5_000
 
 # A write that has waited this long for a leader is proposed only if its client is still connected.
 RAFT_CLIENT_RECHECK_MS: Final = 100
 
-# Maximum length of the leader's reason for rejecting a command.
-PROPOSAL_REASON_CHARS: Final = 200
-
 # A linearizable read times out after this long.
 RAFT_READ_MS: int = 4_000
-
-# An unanswered ReadIndex request is retried after this long.
-RAFT_READ_RETRY_MS: Final = 500
 
 # --- Lag behind a working majority ---------------------------------------------------------------
 
@@ -96,9 +67,6 @@ LAG_EVIDENCE_MS: Final = 5_000
 LAG_ALLOWED_MS: Final = 6_000
 LAG_ALLOWED_WRITES: Final = 4
 LAG_WRITE_SAMPLES: Final = 30
-
-# A node remembers when each member reported its latest applied indexes, up to this many.
-LAG_MILESTONES: Final = 300
 
 # Evidence must survive being passed on, but must expire before an election has used up the allowance.
 assert 3 * LAG_POLL_MS < LAG_EVIDENCE_MS < LAG_ALLOWED_MS
@@ -139,9 +107,6 @@ DISK_REPORT_MS: Final = 1_000
 # While the disk is full, a failed write is retried at this interval.
 RAFT_DISK_FULL_RETRY_MS: int = 500
 
-# Time budget for applying commands in one transaction. The remaining commands go into the next one.
-WRITER_APPLY_MS: Final = 500
-
 # Before it applies commands, the writer waits up to this long for the event loop to send acknowledgements.
 WRITER_YIELD_MS: Final = 5
 
@@ -156,23 +121,11 @@ NODE_NAME_CHARS: Final = 64
 # The highest node ID. JSON parsers may round larger numbers (RFC 8259 §6).
 RAFT_NODE_ID: Final = 2**53 - 1
 
-# The keys of this many former members are remembered, so that they can be notified of their removal.
-RAFT_REMOVED_MEMBERS: Final = 64
-
-# A removed member stays connected this long, so that it can receive the log entry that removes it.
-RAFT_REMOVED_GRACE_MS: Final = 1_000
-
-# A removed member keeps voting this long, because other members may not know of the removal yet.
-RAFT_REMOVED_VOTES_MS: Final = 10_000
-
 # The process of a removed node exits after this long, unless the node has been added again.
 NODE_REMOVED_MS: Final = 60_000
 
 # A node that lags by more entries than this for `LAG_ALLOWED_MS` isn't current.
 RAFT_READY_LAG_ENTRIES: Final = 1_000
-
-# A learner that lags by more entries than this can't be promoted to voter yet.
-RAFT_CATCH_UP_ENTRIES: Final = 1_000
 
 # A leader that is shutting down spends at most this long on transferring leadership.
 SHUTDOWN_LEADER_TRANSFER_MS: Final = 1_000
@@ -180,9 +133,6 @@ SHUTDOWN_LEADER_TRANSFER_MS: Final = 1_000
 # Default and maximum timeout of a membership change, including the time that a learner needs to catch up.
 CONTROL_MS: Final = 30_000
 CONTROL_MAX_MS: Final = 3_600_000
-
-# If a membership change takes longer than this, `aspen cluster` reports what the change is waiting for.
-CONTROL_PROGRESS_MS: Final = 1_000
 
 # A rejected membership change is retried with exponential backoff between these delays.
 CONTROL_BACKOFF_MIN_MS: Final = 20
@@ -193,16 +143,9 @@ CONTROL_POLL_MS: Final = 5
 
 # --- The log -------------------------------------------------------------------------------------
 
-# This many applied entries are retained for members that lag, or fewer if the log would exceed this size.
-RAFT_LOG_KEEP_ENTRIES: Final = 20_000
-RAFT_LOG_KEEP_BYTES: Final = 256 * 1_048_576
-
 # The log is compacted by deleting whole segment files, so a segment holds only a fraction of the retained
 # entries. To avoid tiny files, the entry limit of a segment is never lower than half of this value.
 RAFT_COMPACT_ENTRIES: Final = 512
-
-# A new segment file is started when the current one reaches this size.
-RAFT_LOG_SEGMENT_BYTES: Final = 16 * 1_048_576
 
 # Segment files are preallocated in steps of this size.
 RAFT_LOG_ALLOCATE_BYTES: Final = 1_048_576
@@ -236,9 +179,6 @@ SNAPSHOT_REQUEST_TIMEOUT_MS: Final = 4_000
 # An offer stays valid this long after its stream has ended, so that the transfer can be resumed.
 SNAPSHOT_OFFER_MS: Final = 20_000
 
-# An offer expires if the member takes no data from its open stream for this long.
-SNAPSHOT_STREAM_IDLE_MS: Final = 60_000
-
 # A newer offer replaces a transfer that has received nothing for this long.
 SNAPSHOT_SUPERSEDE_MS: Final = 1_000
 
@@ -250,9 +190,6 @@ SNAPSHOT_RETRY_MS: Final = 1_000
 
 # A transfer is abandoned after this many consecutive interruptions without progress.
 SNAPSHOT_TRIES: Final = 10
-
-# The progress of a transfer is logged at this interval.
-SNAPSHOT_PROGRESS_MS: Final = 2_000
 
 # These relations must hold however the values above are tuned.
 assert SNAPSHOT_CHUNK_BYTES + KV_VALUE_BYTES + KV_KEY_BYTES < SNAPSHOT_FRAME_BYTES

@@ -13,21 +13,6 @@ LMDB_KEY_BYTES: Final = 511
 # Size of the memory map. It reserves address space, not disk space.
 LMDB_MAP_BYTES: Final = 64 * 1024**3
 
-# Maximum number of concurrent read transactions.
-LMDB_READERS: Final = 512
-
-# While nothing is written, each process keeps at most this many read transactions open for reuse.
-LMDB_SPARE_READERS: Final = 4
-
-# A store isn't idle if it is read more often than this between two checks, which are about a second apart.
-LMDB_IDLE_READS: Final = 1_000
-
-# Size of LMDB's lock file. Its 192-byte header includes the first reader's slot. Further slots take 64 bytes.
-LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
-
-# Maximum number of tables (named databases).
-LMDB_TABLES: Final = 48
-
 # --- The store -----------------------------------------------------------------------------------
 
 # A write to the store is synced to disk within this time. The Raft log is synced immediately.
@@ -36,29 +21,12 @@ STORE_SYNC_MS: Final = 500
 # On startup, wait this long for the worker processes of a killed node to exit.
 STORE_READERS_EXIT_MS: Final = 10_000
 
-# A disk with less free space than this counts as full.
-STORE_MIN_FREE_BYTES: Final = 65_536
-
 # A scan reads this much of the store in one step, and then sleeps to let the event loop run.
 STORE_SCAN_STEP_BYTES: Final = 131_072
 STORE_SCAN_SLEEP_MS: Final = 0.2
 
 # A store up to this size is scanned at every start. A larger one would delay the first answers.
 STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
-# At startup, a node asks its service manager for enough time to scan the whole store at this rate.
-STORE_SLOWEST_SCAN_BYTES_PER_S: Final = 1_048_576
-
-# Unexpected errors prompt a scan at most this often, because their cause may lie elsewhere.
-STORE_SCAN_AFTER_ERROR_MS: Final = 300_000
-
-# A damaged node that fails later than this after its start can still run on its rows, and keeps them.
-STORE_FAILED_START_MS: Final = 60_000
-
-# Salvaging a damaged store copies this many pages or large values in one transaction.
-STORE_SALVAGE_COMMIT_PAGES: Final = 256
-
-# Maximum number of attempts to begin a scan between two commits.
-STORE_PIN_TRIES: Final = 1_000
 
 # --- Preloading the store into the page cache ----------------------------------------------------
 
@@ -70,9 +38,6 @@ STORE_PRELOAD_SEGMENT_BYTES: Final = 16 * 1_048_576
 
 # Size of the scratch buffer that preloaded data is read into.
 STORE_PRELOAD_BUFFER_BYTES: Final = 131_072
-
-# The preloaded store may use this share of the available memory.
-STORE_PRELOAD_MEMORY_PERCENT: Final = 80
 
 # The preloaded pages are touched periodically (a *sweep*), because the kernel's proactive reclaim evicts
 # pages that have been idle for minutes. This is the minimum interval between sweeps.

@@ -4,30 +4,15 @@ from typing import Final
 
 # --- TCP listeners --------------------------------------------------------------------------------
 
-# The listen backlog limits the connections that the kernel queues until they are accepted.
-TCP_BACKLOG: Final = 4_096
-# At most this many connections are accepted in one event loop iteration.
-TCP_ACCEPT_BATCH: Final = 128
-# At most this many connections of one listener are served in one event loop iteration.
-TCP_POLL_BATCH: Final = 256
 # While this many handshakes wait to start in each process of a listener, only health checkers can connect.
 TCP_GATE_QUEUE: Final = 512
 # The queue is then checked at this interval, until it has been short for this long.
 TCP_GATE_CHECK_MS: Final = 20
 TCP_GATE_LINGER_MS: Final = 5_000
-# Once the queue is short again, this share of the other clients can connect. It doubles at every check.
-TCP_GATE_FIRST_SHARE: Final = 1 / 32
-# The backlog of the second socket that health checkers get if the kernel forbids socket filters.
-TCP_GATE_SIDE_BACKLOG: Final = 128
 # Without that socket too, each check takes at most this many connections from the backlog, and this share of
 # the queue is reserved for health checkers.
 TCP_GATE_SHED_BATCH: Final = 512
 TCP_GATE_RESERVED_SHARE: Final = 1 / 8
-# TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
-# unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
-TCP_KEEPALIVE_IDLE_S: Final = 120
-TCP_KEEPALIVE_INTERVAL_S: Final = 10
-TCP_KEEPALIVE_PROBES: Final = 3
 # A peer that takes its data more slowly than this, on average, counts as having stopped.
 SLOWEST_BYTES_PER_S: Final = 1_000
 # When a connection is closed, the client may pause this long in reading the data that is still buffered.
@@ -46,8 +31,6 @@ PROXY_HEADER_BYTES: Final = 2_048
 PROXY_HEADER_MS: Final = 5_000
 # At most this many connections of one listener wait for their header. The oldest is closed to make room.
 PROXY_HEADERS_WAITING: Final = 1_024
-# Each process logs at most one rejected header in this time.
-PROXY_REJECTION_LOG_MS: Final = 60_000
 
 # --- TLS ------------------------------------------------------------------------------------------
 
@@ -64,8 +47,6 @@ TLS_HANDSHAKES_PER_CLIENT: int = 256
 # One iteration of the event loop spends this long on a listener's handshakes, and starts at most this many.
 TLS_TURN_MS: Final = 5
 TLS_NEW_BATCH: int = 16
-# This many addresses of health checkers are remembered, so that their handshakes can get priority.
-HEALTH_CHECKERS: Final = 256
 # Each of those addresses gets priority for this many handshakes per second, with this burst size.
 HEALTH_CHECKER_RATE: Final = (10, 20)
 # After a TLS shutdown, the client has this long to read the remaining data and close the connection.
@@ -82,13 +63,9 @@ TLS_CHAIN_CERTIFICATES: Final = 16
 # A self-signed certificate is valid for this many days, and is renewed this many days before it expires.
 TLS_SELF_SIGNED_DAYS: Final = 397
 TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
-# The lifetime of a certificate from `aspen setup`.
-TLS_SETUP_CERTIFICATE_DAYS: Final = 824
 
 # --- ACME -----------------------------------------------------------------------------------------
 
-# The leader checks at this interval whether the certificate needs to be renewed.
-ACME_CHECK_MS: Final = 5_000
 # A certificate is renewed when this fraction of its lifetime remains.
 ACME_RENEW_FRACTION: Final = 1 / 3
 # A certificate whose lifetime is shorter than this is instead renewed when half of its lifetime remains.
@@ -96,18 +73,11 @@ ACME_SHORT_LIFETIME_S: Final = 10 * 86_400
 ACME_RENEW_SHORT_FRACTION: Final = 1 / 2
 # If the CA suggests a renewal time, renewal starts at the latest when this fraction of the lifetime remains.
 ACME_RENEW_LATEST_FRACTION: Final = 0.3
-# The CA's renewal information (ARI, RFC 9773) is polled at this interval, unless the CA requests another
-# interval. A requested interval is clamped to the minimum and maximum.
-ACME_SUGGESTION_S: Final = 21_600
-ACME_SUGGESTION_MIN_S: Final = 60
-ACME_SUGGESTION_MAX_S: Final = 86_400
 # The name servers are polled for the dns-01 challenge records at this interval, until this timeout.
 ACME_DNS_MS: Final = 3_000
 ACME_DNS_MAX_MS: Final = 120_000
 # An order must produce a certificate within this time.
 ACME_ORDER_MS: Final = 240_000
-# The timeout for one request to the CA.
-ACME_REQUEST_MS: Final = 10_000
 # After a passing error from the CA, an order is resumed up to this many times. The delay doubles from this
 # value. If the CA's Retry-After is longer than the maximum, the order fails instead.
 ACME_RESUMPTIONS: Final = 3
@@ -125,15 +95,6 @@ ACME_REASON_CHARS: Final = 500
 # The backoff after a failed order doubles from the minimum to the maximum. CAs allow few failures per hour.
 ACME_RETRY_MIN_MS: Final = 300_000
 ACME_RETRY_MAX_MS: Final = 21_600_000
-# A change in the addresses of the names ends the backoff. The interval between such early retries doubles
-# from ACME_RETRY_MIN_MS to this value.
-ACME_EARLY_RETRY_MAX_MS: Final = 3_600_000
-# While DNS suggests that an order can't succeed, each attempt is postponed for up to this long.
-ACME_POSTPONE_MS: Final = 3_600_000
-# An order waits this long for the resolver to forget that a newly delegated name didn't exist.
-ACME_CACHED_DENIAL_MS: Final = 90_000
-# A Retry-After header from the CA is capped at this value.
-ACME_RETRY_AFTER_S: Final = 7 * 86_400
 
 # These relations must hold however the values above are tuned.
 assert 3 * ACME_ALPN_NAMES < TLS_HANDSHAKES_PER_CLIENT  # A CA may connect several times for each name.

@@ -13,12 +13,6 @@ DNS_TRANSFER_WAIT_MS: Final = 5_000
 # This many further slots are only for clients that have no transfer running.
 DNS_SPARE_TRANSFERS: Final = 32
 
-# A transfer yields to the event loop after encoding this many records.
-DNS_TRANSFER_RECORDS: Final = 50
-
-# The target size of a transfer message. Compression pointers can't reach beyond this offset.
-DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
-
 # --- Incoming zone transfers ----------------------------------------------------------------------
 
 # The diffs of an IXFR may use this much memory. Beyond that, the client falls back to AXFR.
@@ -26,14 +20,8 @@ DNS_IXFR_BYTES: Final = 32 * 1_048_576
 # The same limit for all of a node's incoming transfers together.
 DNS_IXFR_TOTAL_BYTES: Final = 4 * DNS_IXFR_BYTES
 
-# The size of the receive buffer for data that hasn't been parsed yet.
-DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
-
 # A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
 DNS_TRANSFER_SPOOL_BYTES: Final = 1_048_576
-
-# The timeout for connecting to a primary.
-DNS_TRANSFER_CONNECT_MS: Final = 5_000
 
 # A transfer fails if the primary sends nothing for this long, or sends more slowly than this on average.
 DNS_TRANSFER_IDLE_MS: Final = 15_000
@@ -43,16 +31,6 @@ DNS_TRANSFER_BYTES_PER_S: Final = 1_000
 DNS_TRANSFER_MS: Final = 7_200_000
 
 # --- Dynamic updates ------------------------------------------------------------------------------
-
-# A refused record is truncated to this length in the response and in the log.
-DNS_REFUSED_RECORD_CHARS: Final = 120
-
-# A node remembers this many updates, so that it doesn't apply a retransmission again.
-DNS_UPDATES_REMEMBERED: Final = 4_096
-
-# An unsigned update is remembered only briefly. It is identified only by its sender and content, so a
-# deliberate repetition would look like a retransmission.
-DNS_UPDATES_UNSIGNED_MS: Final = 15_000
 
 # A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
 DNS_UPDATES_REMEMBERED_MS: Final = 600_000
@@ -70,22 +48,13 @@ TSIG_FILE_BYTES: Final = 65_536
 # A key can have this many rules that restrict it to certain names and record types.
 TSIG_KEY_RULES: Final = 64
 
-# The name of an unknown algorithm is truncated to this length in responses and logs.
-TSIG_ALGORITHM_CHARS: Final = 64
-
 # The permitted clock difference between the signer and the verifier (RFC 8945 §10).
 TSIG_FUDGE_S: Final = 300
-
-# A transfer may have this many unsigned messages between two signed ones (RFC 8945 §5.3.1).
-TSIG_UNSIGNED: Final = 99
 
 # --- ALIAS records --------------------------------------------------------------------------------
 
 # The maximum number of ALIAS records in the cluster.
 ALIASES: Final = 20_000
-
-# Setting an ALIAS follows at most this many others to rule out a loop. A longer loop is reported as failing.
-ALIAS_LOOP_LINKS: Final = 100
 
 # Address updates for the aliases of a zone are batched into commands of about this many changes.
 ALIAS_CHANGES: Final = 1_000
@@ -104,8 +73,6 @@ ALIAS_EXTERNAL_ADDRESSES: Final = 20
 # targets have changed isn't changed by them again for the minimum time, except for new or empty aliases.
 ALIAS_LOOKUP_MIN_MS: Final = 10_000
 ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
-# A lookup counts as failed from this long after it was due until it has an answer.
-ALIAS_LOOKUP_LATE_MS: Final = 2_000
 
 # The leader looks up at most this many external targets at a time, and as many whose last lookup has failed.
 # Each node may also look up this many for waiting clients, which wait for at most the following time.
@@ -133,9 +100,6 @@ ALIAS_AUDIT: Final = 10
 # What can change unnoticed, such as the expiry of a packet, is examined at this interval.
 ALIAS_RECHECK_MS: Final = 10_000
 
-# The leader updates the aliases of at most this many zones at a time.
-ALIAS_CONCURRENT_ZONES: Final = 128
-
 # The default TTL of an ALIAS, which caps the TTL of its addresses.
 ALIAS_TTL_S: Final = 60
 
@@ -153,9 +117,6 @@ NOTIFY_RETRY_MIN_MS: Final = 1_000
 NOTIFY_RETRY_MAX_MS: Final = 60_000
 NOTIFY_TRIES: Final = 8
 
-# Incoming NOTIFY messages for a zone within this time are recorded as one.
-NOTIFY_RECORD_DELAY_MS: Final = 50
-
 # The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
 NOTIFY_RECORD_INTERVAL_MS: Final = 500
 
@@ -163,9 +124,6 @@ NOTIFY_RECORD_INTERVAL_MS: Final = 500
 
 # One request to /nic/update can update this many names.
 DYNDNS_NAMES: Final = 20
-
-# The maximum size of the form in a POST request.
-DYNDNS_BODY_BYTES: Final = 8_192
 
 # The rate limit for requests from one client address.
 DYNDNS_PER_S: Final = 2
@@ -207,11 +165,6 @@ DRY_RUN_RRSETS: Final = 1_000
 
 # The maximum size of a zone or a set of changes sent to the PowerDNS-compatible API.
 POWERDNS_BODY_BYTES: Final = 4 * 1_048_576
-# When that API creates a secondary zone, it waits this long for the first transfer, and checks this often.
-POWERDNS_TRANSFER_WAIT_MS: Final = 3_000
-POWERDNS_TRANSFER_CHECK_MS: Final = 20
-# Until the first transfer of such a zone succeeds, it is retried at this interval.
-ZONE_FIRST_TRANSFER_RETRY_S: Final = 30
 
 # A node caches this many parsed transfer and update ACLs.
 ZONE_ACLS_CACHED: Final = 1_024
@@ -233,9 +186,6 @@ ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
 # delay.
 ZONE_STAGE_RETRIES: Final = 20
 ZONE_STAGE_RETRY_MS: Final = 250
-
-# At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
-ZONE_COLLECT_MS: Final = 1_000
 
 # An import yields to the event loop after parsing this many bytes or records.
 ZONE_FILE_BATCH_BYTES: Final = 4_096
@@ -274,13 +224,8 @@ ZONE_SLICE: Final = 50
 ZONE_EXPORT_LINES: Final = 50
 ZONE_EXPORT_CHARS: Final = 65_536
 
-# `aspen zone show` prints at most this many records.
-ZONE_SHOWN_RECORDS: Final = 100
-
 # The timeout for a search of zones, including the time spent queued behind other searches.
 ZONE_SEARCH_MS: Final = 10_000
-# The search for a removed member's addresses is shorter, so that the client still gets the response.
-REMOVAL_SEARCH_MS: Final = 5_000
 
 # The maximum number of results of a zone search, and the maximum length of its pattern.
 ZONE_SEARCH_RESULTS: Final = 10_000
@@ -296,9 +241,6 @@ SEARCH_HITS: Final = 200
 
 # /v1/search spends at most this long on each of services, key-value entries and pkarr packets.
 SEARCH_SCAN_MS: Final = 3_000
-
-# The values in its results are truncated to this length.
-SEARCH_VALUE_CHARS: Final = 200
 
 # --- Zone checks ----------------------------------------------------------------------------------
 
@@ -321,9 +263,6 @@ REVIEW_STEPS: Final = 50_000
 # `ZONE_AUTO_CHECK_RECORDS`.
 REVIEW_EDIT_SCANNED_NAMES: Final = 1_000
 
-# A change of a view lists this many findings of each rule, because it may affect all zones alike.
-REVIEW_VIEW_FINDINGS: Final = 5
-
 # The requests of a plan can have this many bytes together. The commands that they cause, which include
 # signatures, take up to eight times their size in the node's memory.
 PLAN_REQUEST_BYTES: Final = 64 * 1_048_576
@@ -331,12 +270,6 @@ PLAN_STORED_BYTES: Final = 64 * 1_048_576
 
 # A plan may take this long, including the wait for other plans.
 PLAN_MS: Final = 900_000
-
-# Record data is truncated to this length in a finding.
-ZONE_CHECK_DATA_CHARS: Final = 120
-
-# A check caches the address lookups of this many host names.
-ZONE_CHECK_TARGETS: Final = 4_096
 
 # --- Secondary zones ------------------------------------------------------------------------------
 
@@ -358,17 +291,11 @@ ZONE_REFRESH_AXFR_SLOTS: Final = 2
 ZONE_TRANSFER_RESERVE_PERCENT: Final = 1
 ZONE_TRANSFER_RESERVE_BYTES: Final = 256 * 1_048_576
 
-# The health check reports a zone that hasn't been refreshed for its SOA REFRESH + RETRY plus this margin.
-ZONE_REFRESH_LATE_MS: Final = 30_000
-
 # If a refresh fails after more than `ZONE_REFRESH_LONG_MS`, the zone backs off for a multiple of the time
 # that it took, up to a maximum.
 ZONE_REFRESH_LONG_MS: Final = 5_000
 ZONE_REFRESH_BACKOFF_FACTOR: Final = 3
 ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
-
-# The minimum interval between scheduled refreshes, regardless of the SOA timers.
-ZONE_REFRESH_MIN_S: Final = 2
 
 # After the replicated state changes, the scan for zones that are due for a refresh is delayed by this long.
 # One scan then covers several changes.
@@ -380,16 +307,10 @@ ZONE_SCAN_IDLE_FACTOR: Final = 10
 # The delay before retrying a refresh that failed because of this cluster rather than the primary.
 ZONE_REFRESH_RETRY_MS: Final = 1_000
 
-# The metrics report the age of at most this many secondary zones: those that were refreshed least recently.
-METRICS_SECONDARY_ZONES: Final = 100
-
 # --- The catalog zone -----------------------------------------------------------------------------
 
 # At this interval, the leader checks whether the catalog needs updating.
 CATALOG_CHECK_MS: Final = 500
-
-# One command adds or removes at most this many member zones.
-CATALOG_CHANGES: Final = 1_000
 
 # --- Consumed catalog zones -----------------------------------------------------------------------
 
@@ -413,15 +334,6 @@ CATALOG_TRANSFERS: Final = 8
 CATALOG_TRANSFERS_IN_ALL: Final = 64
 CATALOG_AXFR_SLOTS: Final = 1
 
-# If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
-CATALOG_MASS_REMOVAL: Final = 5
-
-# The leader deletes this many members before it reads their catalog again.
-CATALOG_REMOVALS: Final = 100
-
-# The status of a catalog has details about this many members.
-CATALOG_NOTES: Final = 50
-
 # --- History and undo -----------------------------------------------------------------------------
 
 # History entries are retained for this long.
@@ -439,12 +351,6 @@ HISTORY_BYTES: Final = 512 * 1_048_576
 # is enough for one zone of the maximum size.
 HISTORY_COPY_RETENTION_MS: Final = 7 * 86_400_000
 HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
-
-# The leader enforces these limits at this interval.
-HISTORY_CHECK_MS: Final = 60_000
-
-# Each check deletes at most this many attributes of zones that can no longer be restored.
-HISTORY_ORPHANED_ATTRIBUTES: Final = 500
 
 # One command removes at most this many entries.
 HISTORY_TRIM_ENTRIES: Final = 2_000
@@ -477,14 +383,6 @@ VARIANT_EARLY_STAGE_NAMES: Final = 200
 
 # A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
 VARIANT_IXFR_RECORDS: Final = 20_000
-
-# Whether a name exists in a view can depend on many hidden names below it. Each process remembers this many
-# results for which it had to skip at least `VARIANT_LONG_SEARCH_NAMES` of them.
-VARIANT_LONG_SEARCHES: Final = 4_096
-VARIANT_LONG_SEARCH_NAMES: Final = 4
-
-# Each process keeps this many NSEC or NSEC3 records of variants decoded, for signed negative answers.
-VARIANT_CACHED_NSECS: Final = 4_096
 
 # These relations must hold however the values above are tuned.
 assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.

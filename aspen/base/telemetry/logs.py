@@ -19,7 +19,6 @@ from contextvars import ContextVar
 from typing import Any, Final
 from urllib.parse import quote
 
-from aspen.base.limits import LOG_SECRET_CHARS
 from aspen.base.telemetry import LogFormat, LogLevel
 
 if "structlog" in sys.modules or "rich" in sys.modules:
@@ -31,6 +30,10 @@ else:
     import structlog
 
     del sys.modules["rich"]
+
+# Minimum length of a secret that is redacted from the log. Shorter secrets could be ordinary words.
+_LOG_SECRET_CHARS: Final = 8
+
 
 REDACTED: Final = "[redacted]"
 # A value is redacted if its name contains one of these words, as in `admin_token`, `X-Cookie` or `secretKey`.
@@ -88,7 +91,7 @@ def is_secret_name(name: str) -> bool:
 def register_secrets(secrets: Iterable[str]) -> None:
     """Redact these strings from all future log entries, unless they are short enough to be ordinary words."""
     for text in secrets:
-        if len(text) >= LOG_SECRET_CHARS:
+        if len(text) >= _LOG_SECRET_CHARS:
             _secrets.update(_escaped_forms(text))
 
 

@@ -18,7 +18,13 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.limits import PROFILE_FRAMES, PROFILE_INTERVAL_MS, PROFILE_STACKS
+# Stacks are sampled at this interval.
+_PROFILE_INTERVAL_MS: Final = 5
+# Maximum number of frames per stack, counted from the innermost.
+_PROFILE_FRAMES: Final = 64
+# Maximum number of distinct stacks in a profile. For further stacks, only the innermost frame is kept.
+_PROFILE_STACKS: Final = 20_000
+
 
 _ZONE_LOGIC: Final = tuple(f"/aspen/zones/{name}/" for name in ("edit", "dnssec", "primary", "secondary"))
 _ROUTES: Final = (
@@ -105,7 +111,7 @@ def _busy_frames(idle_thread: int | None) -> list[FrameType]:
 
 def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Profile:
     """Sample for `seconds` or until `stop` is set, and report the CPU time of the processes in `pids`."""
-    interval_s = PROFILE_INTERVAL_MS / 1000
+    interval_s = _PROFILE_INTERVAL_MS / 1000
     # uvloop is written in C, so the main thread's Python stack looks the same whether the event loop is
     # working or waiting. The thread's CPU time tells the two cases apart.
     main_thread_id = threading.main_thread().ident or 0
@@ -124,7 +130,7 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
         for frame in _busy_frames(idle_thread=None if is_main_busy else main_thread_id):
             parts[classify_stack(frame)] += 1
             stack = _stack(frame)
-            if stack not in stacks and len(stacks) >= PROFILE_STACKS:
+            if stack not in stacks and len(stacks) >= _PROFILE_STACKS:
                 stack = stack[-1:]  # There are too many distinct stacks, so keep only the innermost frame.
             stacks[stack] += 1
     collapsed: Counter[str] = Counter()
@@ -144,7 +150,7 @@ def profile(seconds: float, stop: threading.Event, pids: dict[str, int]) -> Prof
 def _stack(frame: FrameType | None) -> tuple[CodeType, ...]:
     """Return the code objects of a stack, outermost first."""
     codes: list[CodeType] = []
-    while frame is not None and len(codes) < PROFILE_FRAMES:
+    while frame is not None and len(codes) < _PROFILE_FRAMES:
         codes.append(frame.f_code)
         frame = frame.f_back
     return tuple(reversed(codes))

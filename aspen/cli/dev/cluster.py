@@ -37,7 +37,7 @@ from typing import Any, Final
 
 import tomli_w
 
-from aspen.base.limits import DEV_LINE_BYTES, DEV_PORTS_MS, DEV_READY_MS, SHUTDOWN_MS
+from aspen.base.limits import SHUTDOWN_MS
 from aspen.base.tasks import start_task
 from aspen.cli.dev.quiet_log import quiet_line
 from aspen.cli.failures import Exit
@@ -50,6 +50,14 @@ from aspen.config.sections import DnsServerConfig
 from aspen.config.sources import read_secrets
 from aspen.errors import AspenError, ConfigError
 from aspen.identity import Identity, format_address
+
+# `aspen dev` waits this long for the ports of a previous run to become free.
+_DEV_PORTS_MS: Final = 5_000
+# `aspen dev` waits this long for all nodes to become ready.
+_DEV_READY_MS: Final = 30_000
+# `aspen dev` truncates log lines of its nodes that are longer than this.
+_DEV_LINE_BYTES: Final = 1_048_576
+
 
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"
@@ -278,7 +286,7 @@ def _check_ports(nodes: list[DevNode]) -> None:
 
     A node might not notice the conflict itself, because two UDP sockets can share a port without an error.
     """
-    deadline = time.monotonic() + DEV_PORTS_MS / 1_000
+    deadline = time.monotonic() + _DEV_PORTS_MS / 1_000
     while (problem := _first_port_error(nodes)) is not None:
         if time.monotonic() > deadline:
             raise AspenError(problem)
@@ -380,7 +388,7 @@ class DevCluster:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
             env=self._environment,
-            limit=DEV_LINE_BYTES,
+            limit=_DEV_LINE_BYTES,
             start_new_session=True,  # Ctrl-C reaches only this process, which then stops the nodes.
         )
         self._processes.append(process)
@@ -424,12 +432,12 @@ class DevCluster:
                     await asyncio.sleep(_READY_POLL_MS / 1_000)
 
         waits = [asyncio.create_task(wait_ready(node)) for node in self._nodes]
-        _done, pending = await asyncio.wait(waits, timeout=DEV_READY_MS / 1_000)
+        _done, pending = await asyncio.wait(waits, timeout=_DEV_READY_MS / 1_000)
         for task in pending:
             task.cancel()
         await asyncio.gather(*pending, return_exceptions=True)
         if pending:
-            seconds = DEV_READY_MS // 1_000
+            seconds = _DEV_READY_MS // 1_000
             _print_line(
                 f"{len(pending)} of {len(waits)} nodes are not ready after {seconds} s; see the log above"
             )

@@ -11,9 +11,17 @@ from typing import Final
 
 import typer
 
-from aspen.base.limits import DIG_TIMEOUT_MAX_MS, DIG_TIMEOUT_MS, DIG_TRIES, DIG_TRIES_MAX, DNS_UDP_EDNS_BYTES
+from aspen.base.limits import DNS_UDP_EDNS_BYTES
 from aspen.cli.durations import duration
 from aspen.errors import InputError
+
+# By default, `aspen dig` waits this long for each response, and sends a query this many times.
+_DIG_TIMEOUT_MS: Final = 3_000
+_DIG_TRIES: Final = 2
+# These are the largest values of its options +timeout and +tries.
+_DIG_TIMEOUT_MAX_MS: Final = 3_600_000
+_DIG_TRIES_MAX: Final = 100
+
 
 _DIG_SPLIT_CHARS: Final = 56
 """By default, dig splits long base64 and hexadecimal fields into chunks of this size."""
@@ -74,8 +82,8 @@ class QueryOptions:
     def __init__(self, words: Iterable[str]) -> None:
         self.enabled = set(_DEFAULT_ON)
         """The names of the on/off options that are on."""
-        self.timeout_s = DIG_TIMEOUT_MS / 1_000
-        self.tries = DIG_TRIES
+        self.timeout_s = _DIG_TIMEOUT_MS / 1_000
+        self.tries = _DIG_TRIES
         self.udp_bytes = DNS_UDP_EDNS_BYTES
         self.http = ""
         """One of `_HTTP_OPTIONS`, or empty if the query isn't sent over HTTP."""
@@ -164,11 +172,11 @@ class QueryOptions:
             self.verifies_certificate = True
             self.tls_hostname = value
         elif name == "timeout":
-            self.timeout_s = duration(minimum=0.001, maximum=DIG_TIMEOUT_MAX_MS / 1_000)(value)
+            self.timeout_s = duration(minimum=0.001, maximum=_DIG_TIMEOUT_MAX_MS / 1_000)(value)
         elif name == "tries":
-            self.tries = _parse_number(value, 1, DIG_TRIES_MAX)
+            self.tries = _parse_number(value, 1, _DIG_TRIES_MAX)
         elif name == "retry":
-            self.tries = 1 + _parse_number(value, 0, DIG_TRIES_MAX - 1)
+            self.tries = 1 + _parse_number(value, 0, _DIG_TRIES_MAX - 1)
         elif name == "bufsize":
             self.udp_bytes = _parse_number(value, 0, _UINT16_MAX)
         else:

@@ -16,7 +16,7 @@ from typing import Final
 
 import aiohttp
 
-from aspen.base.limits import DHT_LOOKUP_MS, DOCTOR_TIMEOUT_MS, GOSSIP_MAX_SKEW_MS
+from aspen.base.limits import DHT_LOOKUP_MS, GOSSIP_MAX_SKEW_MS
 from aspen.base.tasks import wait_at_most
 from aspen.base.token_secrets import hide_url_tokens
 from aspen.cli.findings import DoctorFinding, ok, problem, skipped, warning
@@ -32,11 +32,15 @@ from aspen.peers.discovery.sources import dht_host, uses_dht
 from aspen.pkarr.dht import DhtClient, parse_bootstrap
 from aspen.pkarr.dht_connection import UNREACHABLE_HINT, DhtState
 
+# `aspen doctor` waits this long for each external service to respond.
+_DOCTOR_TIMEOUT_MS: Final = 5_000
+
+
 _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 # The all-zero public key, in z-base-32. Nobody publishes under it, so a working service answers "not found".
 _UNUSED_KEY: Final = "y" * 52
 _PUT_UNSUPPORTED_STATUSES: Final = frozenset({401, 403, 404, 405, 501})
-_TIMEOUT: Final = aiohttp.ClientTimeout(total=DOCTOR_TIMEOUT_MS / 1000)
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=_DOCTOR_TIMEOUT_MS / 1000)
 _NAT_RELAY_HINT: Final = "see docs/how-to/nat-relays.md; a relay with an allowlist may still accept this node"
 _UNREACHABLE_HINT: Final = "check the URL and this machine's DNS and firewall, or turn the feature off"
 
@@ -120,7 +124,7 @@ async def check_dns_discovery(config: ClusterBootstrapConfig) -> DoctorFinding:
 async def dns_error(client: DnsClient, name: str, rrtype: int) -> str | None:
     """Send a query and close the client. Return the reason for a failure, or None on success."""
     try:
-        async with asyncio.timeout(DOCTOR_TIMEOUT_MS / 1000):
+        async with asyncio.timeout(_DOCTOR_TIMEOUT_MS / 1000):
             await client.query(name_from_text(name), rrtype)
     except (NetworkError, TimeoutError, OSError) as error:
         return _describe_error(error)
@@ -221,7 +225,7 @@ async def check_host_name(setting: str, text: str) -> DoctorFinding:
     except ConfigError:
         host = text.strip("[]")
     try:
-        async with asyncio.timeout(DOCTOR_TIMEOUT_MS / 1000):
+        async with asyncio.timeout(_DOCTOR_TIMEOUT_MS / 1000):
             addresses = await asyncio.get_running_loop().getaddrinfo(host, None)
     except (OSError, TimeoutError) as error:
         reason = getattr(error, "strerror", "") or "timed out"

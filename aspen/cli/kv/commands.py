@@ -46,6 +46,10 @@ if TYPE_CHECKING:
     from aspen.client.calls import KvCalls
     from aspen.operations.kv_types import KvEntry, LeaseInfo
 
+# This is the default TTL of the lease of `aspen kv lock`.
+_LOCK_TTL_MS: Final = 15_000
+
+
 _MAX_TTL_S: Final = 365 * 86_400
 _RENEWALS_PER_TTL: Final = 3
 _OUTPUT_FORMATS: Final = frozenset(
@@ -498,7 +502,7 @@ def lock(
             "The TTL of the lock's lease. If the holder dies, the lock is released after this time.",
             parser=duration(minimum=1, maximum=_MAX_TTL_S),
         ),
-    ] = limits.LOCK_TTL_MS / 1_000,
+    ] = _LOCK_TTL_MS / 1_000,
     timeout: Annotated[
         float | None,
         option(

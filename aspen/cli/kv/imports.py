@@ -29,6 +29,12 @@ from aspen.cli.kv.formats import decode_base64, encode_text, json_to_bytes
 from aspen.cli.table import pluralize, text_or_escaped, truncate
 from aspen.errors import InputError
 
+# `aspen kv import` checks all keys before it writes any. Beyond this size, they wait in a temporary file.
+_KV_IMPORT_MEMORY_BYTES: Final = 64 * 1_048_576
+# This is the maximum size of an export of Consul or etcd, which `aspen kv import` parses in memory.
+_KV_IMPORT_DOCUMENT_BYTES: Final = 512 * 1_048_576
+
+
 _FOREIGN_START: Final = re.compile(r'\s*(\[|\{\s*"(header|kvs|more|count)")')
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"})
 _IGNORED_FIELDS: Final = frozenset(
@@ -70,7 +76,7 @@ def read_import(source: IO[bytes]) -> Iterator[tuple[int, Iterator[Batch]]]:
     Raises `InputError` for an invalid entry, and for input without keys, which is what a failed command
     leaves in a pipe. A pipe can be read only once, so the batches of a large input wait in a temporary file.
     """
-    with SpooledTemporaryFile(limits.KV_IMPORT_MEMORY_BYTES) as spool:
+    with SpooledTemporaryFile(_KV_IMPORT_MEMORY_BYTES) as spool:
         sizes = []
         for batch in _batches(_read_entries(source)):
             pickle.dump(batch, spool)
@@ -206,9 +212,9 @@ def _read_foreign_export(chunks: Iterable[str]) -> list[_Entry]:
     text = ""
     for chunk in chunks:
         text += chunk
-        if len(text) > limits.KV_IMPORT_DOCUMENT_BYTES:
+        if len(text) > _KV_IMPORT_DOCUMENT_BYTES:
             raise InputError(
-                f"the export exceeds {limits.KV_IMPORT_DOCUMENT_BYTES} bytes: export one prefix at a time"
+                f"the export exceeds {_KV_IMPORT_DOCUMENT_BYTES} bytes: export one prefix at a time"
             )
     document = _parse_json(text, first_line=1)
     is_consul = isinstance(document, list)

@@ -20,10 +20,13 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, Self
 
-from aspen.base import limits
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv import watchdog
 from aspen.cli.kv.terminal import open_terminal, suspend_own_group
+
+# A command in the background that needs the terminal is resumed at most once in this time.
+_JOB_RESUME_DELAY_MS: Final = 100
+
 
 # These exit codes follow the conventions of the shell.
 _EXIT_NOT_EXECUTABLE: Final = 126
@@ -290,5 +293,5 @@ class Job:
             self._terminal.set_foreground(self._group)
         elif needs_terminal:
             # The job will be suspended again. Don't spin if this process can't be, because its shell is gone.
-            await asyncio.sleep(limits.JOB_RESUME_DELAY_MS / 1_000)
+            await asyncio.sleep(_JOB_RESUME_DELAY_MS / 1_000)
         self._signal_group(signal.SIGCONT)

@@ -20,7 +20,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.cli.common import Nodes, warn
 from aspen.cli.failures import Exit, ExitCodeError
@@ -28,6 +27,17 @@ from aspen.cli.kv.job import Job, Supervisor, check_executable
 from aspen.client import Client, Semaphore, Session
 from aspen.client.services import process_label
 from aspen.errors import ClientError, ClientNotFound, ClientOutcomeUnknown, ClientUnavailable
+
+# If the lease isn't renewed, the command gets SIGTERM and then SIGKILL after these fractions of the TTL. The
+# rest of the TTL is a margin for scheduling delays and for clocks that run at different rates.
+_LOCK_TERMINATE_FRACTION: Final = 0.75
+_LOCK_KILL_FRACTION: Final = 0.9
+# `aspen kv lock` tries to revoke its lease for at least this long, even if the lease may have expired.
+_LOCK_RELEASE_MIN_MS: Final = 1_000
+# A waiter that has lost its place in the queue waits this long before each attempt to queue again.
+_LOCK_REQUEUE_DELAY_MS: Final = 250
+assert _LOCK_TERMINATE_FRACTION < _LOCK_KILL_FRACTION < 1
+
 
 _NOT_RENEWED: Final = "its lease could not be renewed in time"
 _MIN_LEASE_LEFT_AT_START: Final = 0.5
@@ -103,7 +113,7 @@ class LockHolder:
     async def _replace_session(self, timer: asyncio.Timeout) -> None:
         """Start a new session as soon as the cluster is available."""
         while not timer.expired():  # A request that times out at the same moment hides the cancellation.
-            await asyncio.sleep(limits.LOCK_REQUEUE_DELAY_MS / 1_000)
+            await asyncio.sleep(_LOCK_REQUEUE_DELAY_MS / 1_000)
             # `ClientNotFound` means that the grant was so slow that the new lease has already expired.
             with suppress(ClientUnavailable, ClientOutcomeUnknown, ClientNotFound):
                 if self._session.lease:
@@ -147,7 +157,7 @@ class LockHolder:
             "ASPEN_LOCK_KEY": os.fsdecode(self._lock.key or b""),
             "ASPEN_LOCK_LEASE": str(self._session.lease),
         }
-        grace_s = (limits.LOCK_KILL_FRACTION - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
+        grace_s = (_LOCK_KILL_FRACTION - _LOCK_TERMINATE_FRACTION) * self._ttl_s
         async with Job(
             self._supervisor, command, variables, grace_s=grace_s, deadline=self._deadline()
         ) as job:
@@ -171,7 +181,7 @@ class LockHolder:
         return str(error)  # For example, the token has expired or was revoked.
 
     def _deadline(self) -> float:
-        return self._session.expires_at - (1 - limits.LOCK_TERMINATE_FRACTION) * self._ttl_s
+        return self._session.expires_at - (1 - _LOCK_TERMINATE_FRACTION) * self._ttl_s
 
     async def _extend_deadline(self, job: Job) -> None:
         with suppress(ClientUnavailable):  # The session was lost, which `Lock.while_held` reports.
@@ -189,7 +199,7 @@ class LockHolder:
         if not session.lease:
             return
         # There is little point in trying for longer than the lease lasts.
-        give_up_at = max(session.expires_at, time.monotonic() + limits.LOCK_RELEASE_MIN_MS / 1_000)
+        give_up_at = max(session.expires_at, time.monotonic() + _LOCK_RELEASE_MIN_MS / 1_000)
         try:
             async with asyncio.timeout_at(give_up_at):
                 await session.revoke()

@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from aspen.base import limits
 from aspen.base.memory_file import memory_file
 from aspen.cli.common import json_text, warn
 from aspen.cli.failures import ExitCodeError
@@ -23,6 +22,13 @@ from aspen.cli.kv.watch_events import Burst, Event, Reader, Watch, bursts
 from aspen.cli.table import text_or_escaped, truncate_on_terminal
 from aspen.errors import InputError
 from aspen.operations.registry import ServiceInstances
+
+# A watch of services or several prefixes repeats a failed command after a delay that doubles in this range.
+_WATCH_RETRY_MIN_MS: Final = 1_000
+_WATCH_RETRY_MAX_MS: Final = 30_000
+# When `aspen kv watch` stops its command, SIGKILL follows SIGTERM after this long.
+_WATCH_COMMAND_GRACE_MS: Final = 2_000
+
 
 _EXIT_TIMED_OUT: Final = 124  # as in timeout(1)
 
@@ -98,7 +104,7 @@ class _ChangeHandler:
         supervisor = self._supervisor
         async with aclosing(Reader(bursts(watch.events(for_command=True), self._debounce_s))) as reader:
             exit_code = 0
-            retry_ms = limits.WATCH_RETRY_MIN_MS
+            retry_ms = _WATCH_RETRY_MIN_MS
             burst = await reader.take()
             while burst is not None:
                 exit_code = await self._run_job(burst)
@@ -109,9 +115,9 @@ class _ChangeHandler:
                 if exit_code != 0:
                     self._report_failure(watch, burst, exit_code)
                     if not watch.is_resumable and not await reader.is_ready_within(retry_ms / 1_000):
-                        retry_ms = min(2 * retry_ms, limits.WATCH_RETRY_MAX_MS)
+                        retry_ms = min(2 * retry_ms, _WATCH_RETRY_MAX_MS)
                         continue
-                retry_ms = limits.WATCH_RETRY_MIN_MS
+                retry_ms = _WATCH_RETRY_MIN_MS
                 burst = await reader.take()
         return 0 if self._keep_going else exit_code
 
@@ -123,7 +129,7 @@ class _ChangeHandler:
                 self._supervisor,
                 self._command,
                 _variables(burst),
-                grace_s=limits.WATCH_COMMAND_GRACE_MS / 1_000,
+                grace_s=_WATCH_COMMAND_GRACE_MS / 1_000,
                 deadline=deadline,
                 stdin=value,
             ) as job:

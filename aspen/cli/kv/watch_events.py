@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,6 +22,11 @@ from aspen.client.follow import Batch, WatchReader
 from aspen.client.services import Services
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.registry import ListedInstance, ServiceInstances, service_key
+
+# If changes never pause, `aspen kv watch --debounce` runs its command after this many debounce periods.
+_WATCH_DEBOUNCE_PERIODS: Final = 10
+# A watch of a service repeats its long poll after this time. It notices a silent node only afterwards.
+_WATCH_SERVICE_POLL_MS: Final = 5_000
 
 
 class Event(NamedTuple):
@@ -131,7 +136,7 @@ async def _service_events(services: Services, name: str, *, waits_at_start: bool
     while True:
         try:
             response = await services.instances(
-                name, after=after, wait_ms=limits.WATCH_SERVICE_POLL_MS, end_if_stalled=True
+                name, after=after, wait_ms=_WATCH_SERVICE_POLL_MS, end_if_stalled=True
             )
         except ClientUnavailable as error:
             if reported is None and not waits_at_start:
@@ -206,7 +211,7 @@ async def bursts(events: AsyncGenerator[Event], quiet_s: float | None) -> AsyncG
     async with aclosing(Reader(events)) as reader:
         while (first := await reader.take()) is not None:
             burst = Burst(first, first, 1)
-            deadline = time.monotonic() + limits.WATCH_DEBOUNCE_PERIODS * (quiet_s or 0)
+            deadline = time.monotonic() + _WATCH_DEBOUNCE_PERIODS * (quiet_s or 0)
             while quiet_s is not None and (remaining_s := deadline - time.monotonic()) > 0:
                 is_ready = await reader.is_ready_within(min(quiet_s, remaining_s))
                 # An error is raised only after the command has run for the events before it.

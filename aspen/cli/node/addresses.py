@@ -20,13 +20,17 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.cli.ports import bind_error
 from aspen.config import ClusterBootstrapConfig, is_address, is_loopback
 from aspen.config.listen_addresses import HOST_NAME, split_entries
 
 log = structlog.get_logger("aspen.cli")
+
+# While a listen address is missing, the node polls for it and logs a warning at these intervals.
+_ADDRESS_POLL_MS: Final = 500
+_ADDRESS_LOG_MS: Final = 60_000
+
 
 FLOATING_ADDRESS_HINT: Final = (
     "if the address floats between machines, listen on a wildcard address (0.0.0.0 or ::) instead, "
@@ -124,11 +128,11 @@ async def wait_for_addresses(
                 hint=FLOATING_ADDRESS_HINT,
             )
             last_logged = missing
-            next_log_s = time.monotonic() + limits.ADDRESS_LOG_MS / 1_000
+            next_log_s = time.monotonic() + _ADDRESS_LOG_MS / 1_000
         if show_status is not None:
             show_status(f"waiting for an address: {missing}")
         with suppress(TimeoutError):
-            await asyncio.wait_for(stop.wait(), limits.ADDRESS_POLL_MS / 1_000)
+            await asyncio.wait_for(stop.wait(), _ADDRESS_POLL_MS / 1_000)
         if stop.is_set():
             return
     if last_logged:

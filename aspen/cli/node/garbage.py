@@ -12,8 +12,13 @@ import asyncio
 import ctypes
 import gc
 import time
+from typing import Final
 
 from aspen.base import limits
+
+# All objects are collected at this interval, or less often if that would take more than this share of a CPU.
+_GC_INTERVAL_MS: Final = 60_000
+_GC_CPU_SHARE: Final = 0.001
 
 
 def tune_garbage_collector() -> None:
@@ -31,7 +36,7 @@ async def collect_garbage_periodically() -> None:
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     took_s = 0.0
     while True:
-        await asyncio.sleep(max(limits.GC_INTERVAL_MS / 1_000, took_s / limits.GC_CPU_SHARE))
+        await asyncio.sleep(max(_GC_INTERVAL_MS / 1_000, took_s / _GC_CPU_SHARE))
         started_s = time.thread_time()
         gc.collect()
         if malloc_trim is not None:

@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-from aspen.base.limits import ADDRESS_MAX_EXTENSION_MS, SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
+from aspen.base.limits import SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
 from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.durations import duration
@@ -43,6 +43,10 @@ if TYPE_CHECKING:
     from aspen.config import ClusterBootstrapConfig
     from aspen.config.sources import LoadedConfig
     from aspen.node import Node
+
+# Maximum total extension while waiting for a listen address to be assigned to the machine.
+_ADDRESS_MAX_EXTENSION_MS: Final = 120_000
+
 
 app = Group("Run a node, or compact its store.")
 
@@ -328,7 +332,7 @@ async def _serve(
     # Keep systemd's start timeout from expiring during the wait, but only for a limited time, so that a
     # mistyped address doesn't delay the boot for long. When the timeout does expire, systemd restarts the
     # node.
-    with extend_timeout(manager, ADDRESS_MAX_EXTENSION_MS):
+    with extend_timeout(manager, _ADDRESS_MAX_EXTENSION_MS):
         await wait_for_addresses(hosts, stop, manager.set_status)
     if stop.is_set():
         return False

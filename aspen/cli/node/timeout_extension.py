@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
-from aspen.base import limits
 from aspen.base.systemd import ServiceManager
+
+# During a slow start or stop, the node asks systemd for more time at this interval. Each request extends the
+# timeout by twice the interval.
+_SERVICE_EXTEND_MS: Final = 5_000
 
 
 @contextmanager
@@ -21,10 +25,10 @@ def extend_timeout(manager: ServiceManager, limit_ms: int) -> Iterator[None]:
         return
 
     async def keep_extending() -> None:
-        for _ in range(limit_ms // limits.SERVICE_EXTEND_MS):
+        for _ in range(limit_ms // _SERVICE_EXTEND_MS):
             # Ask for two intervals, in case the next extension is sent late.
-            manager.extend_timeout(2 * limits.SERVICE_EXTEND_MS)
-            await asyncio.sleep(limits.SERVICE_EXTEND_MS / 1000)
+            manager.extend_timeout(2 * _SERVICE_EXTEND_MS)
+            await asyncio.sleep(_SERVICE_EXTEND_MS / 1000)
 
     task = asyncio.create_task(keep_extending(), name="timeout extension")
     try:

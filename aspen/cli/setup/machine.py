@@ -25,6 +25,10 @@ from aspen.config.sources import NODE_DEFAULTS, load_config
 from aspen.errors import AspenError
 from aspen.transport.tls.certificates import SelfSigned
 
+# The lifetime of a certificate from `aspen setup`.
+_TLS_SETUP_CERTIFICATE_DAYS: Final = 824
+
+
 SERVICE: Final = "aspen.service"
 BACKUP_TIMER: Final = "aspen-backup.timer"
 SEE_LOG: Final = "see `journalctl --unit aspen.service`"
@@ -119,7 +123,7 @@ class Machine:
         a warning: at each renewal, and after a restore.
         """
         before = read_text(self.certificate_file)
-        SelfSigned(self.certificate_file.parent, names, limits.TLS_SETUP_CERTIFICATE_DAYS).load(now_s)
+        SelfSigned(self.certificate_file.parent, names, _TLS_SETUP_CERTIFICATE_DAYS).load(now_s)
         self._let_service_read(self.key_file)
         self._let_service_read(self.certificate_file)
         return read_text(self.certificate_file) != before

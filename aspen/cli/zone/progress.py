@@ -17,6 +17,10 @@ from aspen.base import limits
 from aspen.cli.common import Advance, Nodes, progress
 from aspen.errors import ClientError
 
+# Progress displays are updated at this interval.
+_CLIENT_PROGRESS_MS: Final = 200
+
+
 _LABELS: Final = {
     "receiving": "records received:",
     "storing": "records stored:",
@@ -92,7 +96,7 @@ class _Display:
     def follow(self, read: Callable[[], _Reading | None]) -> None:
         wait_ms = limits.CLIENT_PROGRESS_DELAY_MS
         while not self._closed.wait(wait_ms / 1_000):
-            wait_ms = limits.CLIENT_PROGRESS_MS
+            wait_ms = _CLIENT_PROGRESS_MS
             with suppress(ClientError):  # The operation itself reports any real failure.
                 if (reading := read()) is not None:
                     self._draw(reading)

@@ -24,6 +24,12 @@ from aspen.cluster.health.report import Observation
 
 log = structlog.get_logger("aspen.backup")
 
+# Backups have stopped after twice their usual interval, but not before this time.
+_BACKUP_OVERDUE_MS: Final = 2 * 86_400_000
+# The usual interval is taken from this many days with a backup.
+_BACKUP_REMEMBERED_DAYS: Final = 8
+
+
 BACKUPS_FILE: Final = "backups.json"
 _DAY_MS: Final = 86_400_000
 
@@ -50,7 +56,7 @@ def record_backup(data_dir: Path, now_ms: int) -> None:
 
 def _last_of_each_day(times_ms: Iterable[int]) -> list[int]:
     by_day = {time_ms // _DAY_MS: time_ms for time_ms in sorted(times_ms)}
-    return list(by_day.values())[-limits.BACKUP_REMEMBERED_DAYS :]
+    return list(by_day.values())[-_BACKUP_REMEMBERED_DAYS:]
 
 
 def stopped_backups(by_member: Mapping[int, Sequence[int]], now_ms: int) -> Iterator[Merged]:
@@ -59,7 +65,7 @@ def stopped_backups(by_member: Mapping[int, Sequence[int]], now_ms: int) -> Iter
     intervals_ms = [later - earlier for earlier, later in pairwise(times_ms)]
     if not intervals_ms:
         return
-    overdue_at_ms = times_ms[-1] + max(2 * median_low(intervals_ms), limits.BACKUP_OVERDUE_MS)
+    overdue_at_ms = times_ms[-1] + max(2 * median_low(intervals_ms), _BACKUP_OVERDUE_MS)
     if now_ms > overdue_at_ms:
         last = datetime.fromtimestamp(times_ms[-1] / 1_000, UTC)
         details = f"the last one was made on {last:%Y-%m-%d at %H:%M} UTC"

@@ -33,6 +33,13 @@ from aspen.pkarr.relay.intake import Put
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.table import LmdbPackets
 
+# Refused publishers are a problem if there were some in this many seconds of the window.
+PKARR_REFUSING_SECONDS: Final = 15
+PKARR_REFUSAL_WINDOW_S: Final = 60
+# Refusals are tracked for at most this many clients.
+_PKARR_REFUSED_CLIENTS: Final = 1_024
+
+
 _PER_ADDRESS: Final = "put_per_address"
 _CODES: Final = {
     _PER_ADDRESS: codes.PUBLISHERS_LIMITED,
@@ -55,8 +62,8 @@ class _Series:
     public_key: bytes
 
     def is_sustained(self, now_s: int) -> bool:
-        has_enough = len(self.seconds) == limits.PKARR_REFUSING_SECONDS
-        return has_enough and now_s - self.seconds[0] < limits.PKARR_REFUSAL_WINDOW_S
+        has_enough = len(self.seconds) == PKARR_REFUSING_SECONDS
+        return has_enough and now_s - self.seconds[0] < PKARR_REFUSAL_WINDOW_S
 
 
 class Refusals:
@@ -83,10 +90,10 @@ class Refusals:
                 return
         except PacketError, StorageError, lmdb.Error:  # The client must still get its own error.
             return
-        seconds = (*(series.seconds if series else ()), now_s)[-limits.PKARR_REFUSING_SECONDS :]
+        seconds = (*(series.seconds if series else ()), now_s)[-PKARR_REFUSING_SECONDS:]
         shown = codes.PROXY_UNTRUSTED if cause == _PER_ADDRESS and self._is_from_proxy(put) else code
         series = _Series(seconds, shown, client or put.address, public_key)
-        keep_latest(self._series, (code.name, client), series, limits.PKARR_REFUSED_CLIENTS)
+        keep_latest(self._series, (code.name, client), series, _PKARR_REFUSED_CLIENTS)
 
     def _is_welcome(self, public_key: bytes, code: Code) -> bool:
         """Return True if the operator presumably wants this key's packets."""

@@ -16,12 +16,17 @@ from aspen.cluster.health.report import Observation
 
 log = structlog.get_logger("aspen.check")
 
+# A node remembers at most this many repairs, for this long. More than one is a problem.
+_REPAIRS_KEPT: Final = 100
+_REPAIRS_KEPT_DAYS: Final = 30
+
+
 REPAIRS_FILE: Final = "repairs.json"
 _DAY_MS: Final = 86_400_000
 
 
 def record_repair(data_dir: Path, now_ms: int) -> None:
-    times_ms = [*_recent_repairs(data_dir, now_ms), now_ms][-limits.REPAIRS_KEPT :]
+    times_ms = [*_recent_repairs(data_dir, now_ms), now_ms][-_REPAIRS_KEPT:]
     try:
         replace_file(data_dir / REPAIRS_FILE, msgspec.json.encode(times_ms))
     except OSError as error:
@@ -31,9 +36,7 @@ def record_repair(data_dir: Path, now_ms: int) -> None:
 def find_repeated_repairs(data_dir: Path, now_ms: int) -> Iterator[Observation]:
     times_ms = _recent_repairs(data_dir, now_ms)
     if len(times_ms) > 1:
-        details = (
-            f"{len(times_ms)} times in {limits.REPAIRS_KEPT_DAYS} days, on the disk that holds {data_dir}"
-        )
+        details = f"{len(times_ms)} times in {_REPAIRS_KEPT_DAYS} days, on the disk that holds {data_dir}"
         yield Observation(codes.REPAIRS_REPEATED, details, since_ms=times_ms[1])
 
 
@@ -43,4 +46,4 @@ def _recent_repairs(data_dir: Path, now_ms: int) -> list[int]:
         times_ms = msgspec.json.decode(content, type=list[int])
     except (OSError, *DECODE_ERRORS):  # The file exists only after a repair, and the next one rewrites it.
         return []
-    return [time_ms for time_ms in times_ms if now_ms - time_ms < limits.REPAIRS_KEPT_DAYS * _DAY_MS]
+    return [time_ms for time_ms in times_ms if now_ms - time_ms < _REPAIRS_KEPT_DAYS * _DAY_MS]

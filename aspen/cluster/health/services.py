@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
+from typing import Final
 
 import lmdb
 
@@ -18,6 +19,9 @@ from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.registry import ListedInstance
 from aspen.services.routes import read_services
 from aspen.state.kv.reader import LmdbKv
+
+# After more changes to keys than this, a member reads all services, rather than those that have changed.
+_PROBLEMS_FOLLOWED_CHANGES: Final = 2_000
 
 
 class ServiceProblems:
@@ -60,13 +64,13 @@ class ServiceProblems:
 
     def _changed_services(self, revision: int) -> set[str] | None:
         """Return the services that have changed since the last refresh, or None if any may have."""
-        if self._revision is None or not 0 <= revision - self._revision <= limits.PROBLEMS_FOLLOWED_CHANGES:
+        if self._revision is None or not 0 <= revision - self._revision <= _PROBLEMS_FOLLOWED_CHANGES:
             return None
         try:
             batches, complete_through = self._reader.events(
                 self._revision,
                 lambda key: key.startswith(registry.PREFIX),
-                limits.PROBLEMS_FOLLOWED_CHANGES,
+                _PROBLEMS_FOLLOWED_CHANGES,
                 limits.KV_COMMAND_BYTES,
             )
         except KeyValueStoreError.Compacted:

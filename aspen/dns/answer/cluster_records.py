@@ -27,7 +27,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from aspen.base.limits import DNS_MEMBERS_TTL_S, DNS_READY_TTL_S
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
@@ -36,6 +35,12 @@ from aspen.dns.wire.message import AAAA, CNAME, NS, SRV, TXT, A
 from aspen.dns.wire.name import ROOT, ancestor_offsets, label_offsets, relative_to
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones.zone import WILDCARD, MemoryZone, Node, ZoneReader, make_rrset
+
+# The TTL of the records that are synthesized for cluster members. iroh uses the same value.
+_DNS_MEMBERS_TTL_S: Final = 30
+# The TTL of the names that follow the ready members.
+_DNS_READY_TTL_S: Final = 10
+
 
 _Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
@@ -228,11 +233,11 @@ def _address_texts(node: PublishedNode) -> list[bytes]:
 def _iroh_block(node: PublishedNode) -> bytes:
     names: dict[bytes, dict[int, SplitRRset]] = {}
     for text in _address_texts(node):
-        add_record(names, _IROH, TXT, DNS_MEMBERS_TTL_S, (text,))
+        add_record(names, _IROH, TXT, _DNS_MEMBERS_TTL_S, (text,))
     return pack_answers(names)
 
 
-def _address_node(addresses: Iterable[_Ip], ttl_s: int = DNS_MEMBERS_TTL_S) -> Node:
+def _address_node(addresses: Iterable[_Ip], ttl_s: int = _DNS_MEMBERS_TTL_S) -> Node:
     rdatas: dict[int, list[bytes]] = {}
     for address in addresses:
         rdatas.setdefault(A if address.version == 4 else AAAA, []).append(address.packed)
@@ -254,7 +259,7 @@ def _relay_node(nodes: Sequence[PublishedNode], *, allows_local: bool) -> Node:
     ready = [address for node in nodes if node.is_ready for address in _parse_hosts(node.web_hosts)]
     every = [address for node in nodes for address in _parse_hosts(node.web_hosts)]
     local = (ready or every) if allows_local else []
-    return _address_node(_routable(ready) or _routable(every) or local, DNS_READY_TTL_S)
+    return _address_node(_routable(ready) or _routable(every) or local, _DNS_READY_TTL_S)
 
 
 def _member_names(nodes: Sequence[PublishedNode], origin: bytes) -> Iterator[tuple[bytes, Node]]:
@@ -279,6 +284,6 @@ def _member_names(nodes: Sequence[PublishedNode], origin: bytes) -> Iterator[tup
         records = {SRV: srv, TXT: txt}
         yield (
             service,
-            {rrtype: make_rrset(rrtype, DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in records.items()},
+            {rrtype: make_rrset(rrtype, _DNS_MEMBERS_TTL_S, rdatas) for rrtype, rdatas in records.items()},
         )
         yield _UDP + origin, {}  # An empty non-terminal.

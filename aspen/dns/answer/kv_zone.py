@@ -13,12 +13,16 @@ from __future__ import annotations
 from copy import copy
 from typing import Final, Protocol
 
-from aspen.base.limits import DNS_KV_TEXT_BYTES, DNS_KV_TTL_S, KV_KEY_BYTES
+from aspen.base.limits import DNS_KV_TEXT_BYTES, KV_KEY_BYTES
 from aspen.dns.wire.message import NS, SOA, TXT
 from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader
+
+# The TTL of TXT records that expose the key-value store.
+_DNS_KV_TTL_S: Final = 5
+
 
 _KV: Final = b"\x02kv"
 
@@ -73,4 +77,4 @@ class KvSubtree:
             return {} if self.store.any_under(key + b"/") else None
         if len(value) > DNS_KV_TEXT_BYTES:
             return {}
-        return {TXT: RRset(DNS_KV_TTL_S, (character_strings(value),))}
+        return {TXT: RRset(_DNS_KV_TTL_S, (character_strings(value),))}

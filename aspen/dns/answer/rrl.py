@@ -17,7 +17,6 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from aspen.base.limits import DNS_RRL_BUCKETS, DNS_RRL_PREFIXES, DNS_RRL_WINDOW_S
 from aspen.base.networks import Networks
 from aspen.dns.answer.settings import RrlSettings
 from aspen.dns.wire.message import (
@@ -31,6 +30,15 @@ from aspen.dns.wire.message import (
     RCODE_OFFSET,
 )
 from aspen.dns.wire.name import HEADER_BYTES
+
+# The number of token buckets in each worker. A reply's bucket is chosen by hashing the client's network and
+# the class of the response.
+_DNS_RRL_BUCKETS: Final = 16_384
+# The maximum number of client networks that each worker tracks.
+DNS_RRL_PREFIXES: Final = 4_096
+# A client may receive this many seconds' worth of replies in one burst.
+_DNS_RRL_WINDOW_S: Final = 1
+
 
 RRL_STRIDE: Final = 16
 _MIN_SAMPLES: Final = 8  # For a low limit, the stride shrinks so that reaching it takes this many samples.
@@ -66,8 +74,8 @@ class ResponseRateLimiter:
         self._samples: dict[bytes, int] = {}
         self.watched: set[bytes] = set()
         """The prefixes of networks above the rate. If this is empty, as usual, callers can skip `decide`."""
-        self._tokens = [0.0] * DNS_RRL_BUCKETS
-        self._refilled_at_s = [0.0] * DNS_RRL_BUCKETS
+        self._tokens = [0.0] * _DNS_RRL_BUCKETS
+        self._refilled_at_s = [0.0] * _DNS_RRL_BUCKETS
         self._limited_count = 0
 
     def select_samples(self, count: int) -> range:
@@ -99,10 +107,10 @@ class ResponseRateLimiter:
         prefix = _network_prefix(client)
         if prefix not in self.watched:
             return RateDecision.SEND
-        bucket = hash((prefix, *_response_class(reply))) % DNS_RRL_BUCKETS
+        bucket = hash((prefix, *_response_class(reply))) % _DNS_RRL_BUCKETS
         rate = self.rate
         refill = (now_s - self._refilled_at_s[bucket]) * rate
-        tokens = min(self._tokens[bucket] + refill, rate * DNS_RRL_WINDOW_S)
+        tokens = min(self._tokens[bucket] + refill, rate * _DNS_RRL_WINDOW_S)
         self._refilled_at_s[bucket] = now_s
         if tokens >= 1:
             self._tokens[bucket] = tokens - 1

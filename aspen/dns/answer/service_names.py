@@ -25,13 +25,17 @@ from ipaddress import ip_address
 from struct import Struct
 from typing import Final, NamedTuple, Protocol
 
-from aspen.base.limits import DNS_LABEL_BYTES, SERVICE_CACHE_NODES, SERVICE_RRSET_BYTES
+from aspen.base.limits import DNS_LABEL_BYTES, SERVICE_RRSET_BYTES
 from aspen.dns.wire.message import AAAA, SRV, A
 from aspen.dns.wire.name import relative_to, split_labels
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance, is_label
+
+# For each service, it also keeps the finished records for this many combinations of origin and tag.
+_SERVICE_CACHE_NODES: Final = 8
+
 
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
@@ -210,7 +214,7 @@ def _service_node(instances: Instances, service: bytes, origin: bytes, tag: byte
         passing = instances.tagged(tag) if tag else instances.passing
         if passing is None:
             return None
-        if len(instances.nodes) >= SERVICE_CACHE_NODES:
+        if len(instances.nodes) >= _SERVICE_CACHE_NODES:
             instances.nodes.clear()
         node = _build_node(passing, service, origin)
         instances.nodes[origin, tag] = node

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Final, Protocol
 
-from aspen.base.limits import DNS_TCP_MESSAGE_BYTES, DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.dnssec.records import RRSIG, original_ttl
 from aspen.dns.wire.message import (
@@ -35,6 +35,12 @@ from aspen.dns.wire.writer import ReplyWriter
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node, ZoneReader, soa_serial
 from aspen.errors import DnsWireError, invariant
+
+# A transfer yields to the event loop after encoding this many records.
+DNS_TRANSFER_RECORDS: Final = 50
+# The target size of a transfer message. Compression pointers can't reach beyond this offset.
+DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
+
 
 _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31

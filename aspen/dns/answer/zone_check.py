@@ -17,7 +17,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from aspen.base.limits import DNSSEC_WARN_S, ZONE_CHECK_CNAMES, ZONE_CHECK_DATA_CHARS, ZONE_CHECK_TARGETS
+from aspen.base.limits import DNSSEC_WARN_S
 from aspen.dns.answer.lookup import Verdict, get_parent_name, search
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.dnssec.signer import check_soa_expire
@@ -40,6 +40,14 @@ from aspen.dns.zones.entry_checks import (
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
 from aspen.errors import Message, ZoneRuleError
+
+# A zone check finds CNAME loops of up to this many names.
+_ZONE_CHECK_CNAMES: Final = 16
+# Record data is truncated to this length in a finding.
+_ZONE_CHECK_DATA_CHARS: Final = 120
+# A check caches the address lookups of this many host names.
+_ZONE_CHECK_TARGETS: Final = 4_096
+
 
 Level = Literal["problem", "warning"]
 
@@ -120,7 +128,7 @@ def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[Z
     apex = zone.apex
     # A missing trailing dot in a zone file turns `www.example.com` into `www.example.com.example.com.`.
     repeated_apex = apex[:-1] + apex if apex != ROOT else None
-    check_host = lru_cache(ZONE_CHECK_TARGETS)(partial(_check_host, zone))
+    check_host = lru_cache(_ZONE_CHECK_TARGETS)(partial(_check_host, zone))
     reported_dnssec_types: set[int] = set()
     cut = None if single_name is None else _cut_above(zone, single_name)
     nodes = zone.walk() if single_name is None else [(single_name, zone.node(single_name) or {})]
@@ -297,7 +305,7 @@ def _check_cname(zone: ZoneReader, owner: bytes, _rrtype: int, _node: Node) -> I
 
 def follow_cnames(zone: ZoneReader, name: bytes) -> Iterator[bytes]:
     """Yield the names to which the CNAME records of the zone lead from `name`, up to a limit."""
-    for _ in range(ZONE_CHECK_CNAMES):
+    for _ in range(_ZONE_CHECK_CNAMES):
         targets = _rdatas(zone.node(name) or {}, CNAME)
         if not targets:
             return
@@ -507,8 +515,8 @@ def _record_finding(
     level: Level, owner: bytes, rrtype: int, rdata: bytes, rule: str, reason: str
 ) -> ZoneFinding:
     text = format_rdata(rrtype, rdata)
-    if len(text) > ZONE_CHECK_DATA_CHARS:
-        text = text[:ZONE_CHECK_DATA_CHARS] + "…"
+    if len(text) > _ZONE_CHECK_DATA_CHARS:
+        text = text[:_ZONE_CHECK_DATA_CHARS] + "…"
     return ZoneFinding(
         level, name_to_text(owner), type_name(rrtype), rule, f"{text}: {reason}", summary=reason, data=text
     )

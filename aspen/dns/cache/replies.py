@@ -30,7 +30,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.base.limits import DNS_CACHE_ENTRY_BYTES
 from aspen.base.native import i64, mypyc_attr
 from aspen.base.z32 import KEY_CHARS, decode_key
 from aspen.dns.answer.lookup import AnswerContext, find_in_packet, find_zone_of_key
@@ -45,6 +44,10 @@ from aspen.dns.wire.message import AAAA, ID_BYTES, SRV, A, Query, read_record, s
 from aspen.dns.wire.name import HEADER_BYTES, OCTETS, split_labels
 from aspen.dns.zones.zone import SignedZone
 from aspen.errors import IdentityError
+
+# A larger reply is not cached.
+DNS_CACHE_ENTRY_BYTES: Final = 16_384
+
 
 # The key of a single name is the name and the shape. Other keys start with a byte that no name starts with.
 _MISSING: Final = b"M"

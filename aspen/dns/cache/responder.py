@@ -25,6 +25,10 @@ from aspen.dns.wire.message import EXPIRE_OPTION, FLAG_RD, FLAGS_OFFSET, ID_BYTE
 from aspen.dns.wire.name import HEADER_BYTES
 from aspen.errors import DnsWireError, NetworkError
 
+# The maximum number of Client Subnet options whose views are remembered.
+_DNS_CACHED_SUBNETS: Final = 4_096
+
+
 _SHAPE_BYTES: Final = 8
 
 
@@ -207,7 +211,7 @@ class Responder:
         if data is None or trusted is None or client not in trusted:
             return self._number_of(client, None), b""
         if data not in self._subnets:
-            if len(self._subnets) >= limits.DNS_CACHED_SUBNETS:
+            if len(self._subnets) >= _DNS_CACHED_SUBNETS:
                 self._subnets.clear()
             client_subnet = parse_subnet(data)
             subnet = client_subnet.subnet

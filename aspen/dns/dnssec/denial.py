@@ -14,12 +14,15 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from aspen.base.limits import DNSSEC_HASHES
 from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import NSEC, NSEC3
 from aspen.dns.wire.name import ancestor_offsets, label_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
+
+# This many NSEC3 hashes are cached.
+_DNSSEC_HASHES: Final = 4_096
+
 
 Link = tuple[bytes, Node]
 """One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""
@@ -101,7 +104,7 @@ def closest_encloser(name: bytes, previous: bytes, dnssec: Node) -> bytes:
 # --- NSEC3 --------------------------------------------------------------------------------------
 
 
-_cached_hash: Final = lru_cache(DNSSEC_HASHES)(hash_name)
+_cached_hash: Final = lru_cache(_DNSSEC_HASHES)(hash_name)
 """Most proofs of a zone need the hashes of the same enclosers and wildcards."""
 
 

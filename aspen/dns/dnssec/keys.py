@@ -25,7 +25,9 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
-from aspen.base.limits import DNSSEC_RSA_KEYS
+# This many loaded RSA keys are cached, so that they aren't validated again whenever a zone's key set changes.
+_DNSSEC_RSA_KEYS: Final = 64
+
 
 RSASHA256: Final = 8
 RSASHA512: Final = 10
@@ -160,7 +162,7 @@ def _load_ed25519(secret: bytes) -> tuple[bytes, Sign]:
 
 
 # Validating an RSA key takes about 100 ms, and keys are reloaded at every stage of a key rollover.
-@lru_cache(DNSSEC_RSA_KEYS)
+@lru_cache(_DNSSEC_RSA_KEYS)
 def _load_rsa(digest: type[hashes.SHA256 | hashes.SHA512], secret: bytes) -> tuple[bytes, Sign]:
     """Return the public key in DNSKEY format (RFC 3110 §2) and a signing function (§3)."""
     private = load_der_private_key(secret, None)

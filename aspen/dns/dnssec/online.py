@@ -22,8 +22,6 @@ from aspen.base.limits import (
     DNS_LABEL_BYTES,
     DNS_NAME_BYTES,
     DNSSEC_INCEPTION_S,
-    DNSSEC_ONLINE_CACHE,
-    DNSSEC_ONLINE_CACHE_RECORDS,
     DNSSEC_ONLINE_PER_S,
     DNSSEC_ONLINE_S,
     DNSSEC_ONLINE_STEP_S,
@@ -38,6 +36,12 @@ from aspen.errors import CannotSign
 
 if TYPE_CHECKING:  # Processes without signed origins shouldn't pay for this import.
     from aspen.dns.dnssec.rollover import ZoneKeys
+
+# Each process caches this many online signatures, which use at most 25 MB.
+_DNSSEC_ONLINE_CACHE: Final = 32_768
+# That cache identifies an RRset with more records than this by its hash, instead of keeping the records.
+_DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
+
 
 _TYPES_WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
 """Common types whose RDATA contains no names and is therefore already in canonical form."""
@@ -58,7 +62,7 @@ _CacheKey = tuple[bytes, int, RRset | bytes]
 class OnlineSigning:
     """The origins that use online signing, and their signature cache. It is shared by all answers."""
 
-    def __init__(self, cache: int = DNSSEC_ONLINE_CACHE, per_s: int = DNSSEC_ONLINE_PER_S) -> None:
+    def __init__(self, cache: int = _DNSSEC_ONLINE_CACHE, per_s: int = DNSSEC_ONLINE_PER_S) -> None:
         """`cache` is the number of cached signatures. `per_s` limits new signatures per second for UDP."""
         self.zones: dict[bytes, OnlineZone] = {}
         """The signed origins, by lower-cased name."""
@@ -109,7 +113,7 @@ class OnlineSigning:
         if rrtype not in _TYPES_WITHOUT_NAMES or len(rrset.rdatas) > 1:
             rrset = make_rrset(rrtype, rrset.ttl, rrset.rdatas)
         identity: RRset | bytes = rrset
-        if len(rrset.rdatas) > DNSSEC_ONLINE_CACHE_RECORDS:
+        if len(rrset.rdatas) > _DNSSEC_ONLINE_CACHE_RECORDS:
             identity = sha256(signed_data(b"", owner, rrtype, rrset)).digest()
         key: _CacheKey = (owner, rrtype, identity)
         signatures = self._recent.get(key)

@@ -24,6 +24,10 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
 
+# A warning about such a file lists this many of the names that it applies to, and only counts the rest.
+_CONVERTED_WARNING_NAMES: Final = 10
+
+
 _NAME: Final = re.compile(r"@|(?:[\w*/.-]|\\.)++", re.ASCII)
 """DNS allows any character in a name, but in these formats any other one is a mistake."""
 _SUBJECT_CHARS: Final = 100
@@ -203,7 +207,7 @@ class Conversion:
         subject = subject if subject.isprintable() else repr(subject)
         if subject in warning.subjects:
             return
-        if len(warning.subjects) < limits.CONVERTED_WARNING_NAMES:
+        if len(warning.subjects) < _CONVERTED_WARNING_NAMES:
             warning.subjects.append(subject)
         else:
             warning.unlisted += 1

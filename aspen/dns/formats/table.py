@@ -8,12 +8,17 @@ from collections.abc import Generator, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from aspen.base.limits import TABLE_HEADER_BYTES, TABLE_HEADER_LINES, ZONE_FILE_ENTRY_BYTES
+from aspen.base.limits import ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats import cloudflare, hosts
 from aspen.dns.formats.rows import Item, Notice, Row, absolute, address_type, numbered_lines
 from aspen.dns.text.reverse import is_reverse
 from aspen.dns.text.tokens import parse_ttl
 from aspen.errors import InputError, MasterFileError
+
+# The header of a table must be among this many first lines, and be no longer than this.
+_TABLE_HEADER_LINES: Final = 30
+_TABLE_HEADER_BYTES: Final = 2_048
+
 
 _DELIMITERS: Final = ",;\t|"
 _HEADINGS: Final = {
@@ -76,8 +81,8 @@ class Header(NamedTuple):
 
 def find_header(text: str) -> Header | None:
     """Find the line that has headings for at least the name and the data."""
-    for number, line in islice(numbered_lines(text), TABLE_HEADER_LINES):
-        if len(line) > TABLE_HEADER_BYTES or line.startswith("; "):
+    for number, line in islice(numbered_lines(text), _TABLE_HEADER_LINES):
+        if len(line) > _TABLE_HEADER_BYTES or line.startswith("; "):
             continue
         for delimiter in _DELIMITERS:
             cells = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True))

@@ -23,12 +23,6 @@ from typing import Final
 
 from nacl._sodium import ffi, lib
 
-from aspen.base.limits import (
-    DNS_COOKIE_CACHE_ENTRIES,
-    DNS_COOKIE_FUTURE_S,
-    DNS_COOKIE_LIFE_S,
-    DNS_COOKIE_RENEW_S,
-)
 from aspen.base.native import mypyc_attr
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.message import (
@@ -58,6 +52,17 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, read_name, skip_name
 from aspen.errors import DnsWireError
+
+# The lifetime of a server cookie (RFC 9018 §4.3).
+_DNS_COOKIE_LIFE_S: Final = 3_600
+# A cookie's timestamp may be this far in the future, to allow for clock skew between members.
+_DNS_COOKIE_FUTURE_S: Final = 300
+# A client whose cookie is older than this gets a new one.
+_DNS_COOKIE_RENEW_S: Final = 1_800
+# Each UDP worker caches this many verified cookies, which takes 3 MB.
+DNS_COOKIE_CACHE_ENTRIES: Final = 16_384
+assert _DNS_COOKIE_RENEW_S < _DNS_COOKIE_LIFE_S
+
 
 COOKIE_OPTION: Final = 10
 CLIENT_BYTES: Final = 8
@@ -168,11 +173,11 @@ class CookieMaker:
                 if hmac.compare_digest(self._siphash24(data, secret), server_cookie[_DIGEST_OFFSET:]):
                     # Echo the cookie only if it is recent and its reserved bytes are zero. We must accept
                     # nonzero reserved bytes, but must not send them (RFC 9018 §4.2).
-                    is_recent = age < DNS_COOKIE_RENEW_S and secret is self._current
+                    is_recent = age < _DNS_COOKIE_RENEW_S and secret is self._current
                     if is_recent and head.startswith(_VERSION):
                         if len(self._verified_until) >= DNS_COOKIE_CACHE_ENTRIES:
                             self._verified_until.clear()
-                        self._verified_until[cache_key] = now_s - age + DNS_COOKIE_RENEW_S
+                        self._verified_until[cache_key] = now_s - age + _DNS_COOKIE_RENEW_S
                         return CookieStatus.GOOD, server_cookie
                     return CookieStatus.GOOD, self.make(client_cookie, address, now_s)
         return CookieStatus.BAD, self.make(client_cookie, address, now_s)
@@ -185,7 +190,7 @@ def _age_s(server_cookie: bytes, now_s: int) -> int | None:
     # Use serial number arithmetic (RFC 1982), because the 32-bit timestamp wraps around in 2106.
     timestamp = int.from_bytes(server_cookie[_TIMESTAMP_OFFSET:_DIGEST_OFFSET], "big")
     age = ((now_s - timestamp + _TIMESTAMP_HALF_RANGE) & _TIMESTAMP_MASK) - _TIMESTAMP_HALF_RANGE
-    return age if -DNS_COOKIE_FUTURE_S <= age <= DNS_COOKIE_LIFE_S else None
+    return age if -_DNS_COOKIE_FUTURE_S <= age <= _DNS_COOKIE_LIFE_S else None
 
 
 def _find_cookie(message: bytes, query: Query | None) -> tuple[bytes | None, int]:

@@ -7,8 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.base.limits import DNS_PADDING_BLOCK_BYTES, DNS_TCP_MESSAGE_BYTES
+from aspen.base.limits import DNS_TCP_MESSAGE_BYTES
 from aspen.dns.wire.message import OPT_FIXED_BYTES, add_option, find_opt, option, read_options
+
+# Replies over encrypted transports are padded to a multiple of this size (RFC 8467 §4.1).
+DNS_PADDING_BLOCK_BYTES: Final = 468
+
 
 # EDNS option codes.
 PADDING: Final = 12

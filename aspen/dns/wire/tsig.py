@@ -19,7 +19,7 @@ from enum import IntEnum
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
-from aspen.base.limits import TSIG_ALGORITHM_CHARS, TSIG_FUDGE_S, TSIG_UNSIGNED
+from aspen.base.limits import TSIG_FUDGE_S
 from aspen.dns.wire.message import (
     ARCOUNT_OFFSET,
     CLASS_ANY,
@@ -32,6 +32,12 @@ from aspen.dns.wire.message import (
 )
 from aspen.dns.wire.name import HEADER_BYTES, name_from_text, name_to_text, read_name
 from aspen.errors import DnsWireError
+
+# The name of an unknown algorithm is truncated to this length in responses and logs.
+TSIG_ALGORITHM_CHARS: Final = 64
+# A transfer may have this many unsigned messages between two signed ones (RFC 8945 §5.3.1).
+TSIG_UNSIGNED: Final = 99
+
 
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _TIMERS: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.

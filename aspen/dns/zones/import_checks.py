@@ -8,14 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from aspen.base.limits import (
-    DNS_LABEL_BYTES,
-    DNS_NAME_BYTES,
-    DNSSEC_PREVIOUS_KEYS,
-    TTL_MAX_S,
-    ZONE_FILE_ERRORS,
-    ZONE_FILE_WARNINGS,
-)
+from aspen.base.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, TTL_MAX_S, ZONE_FILE_ERRORS, ZONE_FILE_WARNINGS
 from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, PTR, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
@@ -25,6 +18,10 @@ from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, Message, ZoneError, ZoneRuleError, with_advice
+
+# An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
+_DNSSEC_PREVIOUS_KEYS: Final = 32
+
 
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
@@ -162,7 +159,11 @@ class ImportValidator:
         owner, rrtype, ttl, rdata = record
         if self._drop_dnssec and (rrtype in DNSSEC_TYPES or rrtype in _CDS_TYPES):
             self._dnssec_count += 1
-            if rrtype == _DNSKEY and owner == self._apex and len(self.dropped_dnskeys) < DNSSEC_PREVIOUS_KEYS:
+            if (
+                rrtype == _DNSKEY
+                and owner == self._apex
+                and len(self.dropped_dnskeys) < _DNSSEC_PREVIOUS_KEYS
+            ):
                 self.dropped_dnskeys.append(rdata)
             if rrtype == _NSEC3PARAM and owner == self._apex:
                 self.has_dropped_nsec3 = True

@@ -38,6 +38,12 @@ from aspen.http.server.service import SERVER_NAME, HttpService
 
 log = structlog.get_logger("aspen.http")
 
+# The node hands a connection without TLS to a worker after this many consecutive PUTs of packets.
+FRONT_END_HANDOVER_PUTS: Final = 16
+# If a client half-closes after incomplete headers, the parser gets this long to report an error.
+_HTTP_PARSER_GRACE_MS: Final = 10
+
+
 _MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.1")
 _MAX_LINE_BYTES: Final = defaults.HTTP_HEADER_BYTES
 
@@ -225,7 +231,7 @@ class HttpConnection(Exchange):
             self._mark_idle()
         if self.received_eof:
             # Give the parser a moment to report an error in the incomplete head.
-            delay_s = defaults.HTTP_PARSER_GRACE_MS / 1_000 if self._head_bytes else 0
+            delay_s = _HTTP_PARSER_GRACE_MS / 1_000 if self._head_bytes else 0
             self._loop.call_later(delay_s, self.close)
         else:
             self._resume_socket()
@@ -294,7 +300,7 @@ class HttpConnection(Exchange):
         if end > len(received):
             return False
         self._consecutive_packets = 0 if head.packet_key() is None else self._consecutive_packets + 1
-        if self._consecutive_packets > defaults.FRONT_END_HANDOVER_PUTS and self._try_hand_over():
+        if self._consecutive_packets > FRONT_END_HANDOVER_PUTS and self._try_hand_over():
             return True
         body = bytes(received[head_bytes:end]) if head.body_bytes else b""
         request = Request(head.method, head.target, head.headers, body, self)

@@ -21,7 +21,7 @@ import structlog
 
 from aspen.base.eventual import Eventual, Promise, is_coroutine
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import REQUEST_ID_CHARS, TRACES_BURST, TRACES_PER_S
+from aspen.base.limits import TRACES_BURST, TRACES_PER_S
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.base.telemetry.slow_log import SlowLog
 from aspen.base.telemetry.tracing import CURRENT, HEADER, Trace
@@ -38,6 +38,10 @@ from aspen.operations import NO_ADMIN_ROUTES
 from aspen.operations.pkarr import INVALID_ITEM_SEQUENCE, STORED_NODES
 
 log = structlog.get_logger("aspen.http")
+
+# A client's request ID is ignored if it is longer than this.
+_REQUEST_ID_CHARS: Final = 64
+
 
 DOCUMENT_PATH: Final = "/openapi.json"
 DASHBOARD_PATH: Final = "/ui"
@@ -71,7 +75,7 @@ _READ_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _HEALTH_PROBE_PATHS: Final = frozenset({"/healthz", "/healthcheck", "/readyz"})
 """These paths are answered even under overload. If a probe failed, a load balancer would shift the load to
 the other nodes and overload them too."""
-_REQUEST_ID: Final = re.compile(rf"[A-Za-z0-9._:/+=@-]{{1,{REQUEST_ID_CHARS}}}")
+_REQUEST_ID: Final = re.compile(rf"[A-Za-z0-9._:/+=@-]{{1,{_REQUEST_ID_CHARS}}}")
 _PATH_CHARS: Final = 200  # Paths are truncated to this length in the log.
 
 

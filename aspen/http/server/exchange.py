@@ -9,17 +9,19 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Hashable
-from typing import Any
+from typing import Any, Final
 
 from multidict import MultiMapping
 
-from aspen.base import limits
 from aspen.base.eventual import Eventual
 from aspen.base.linux import TCP_NOTSENT_LOWAT
 from aspen.base.telemetry.tracing import RequestClient
 from aspen.http.server.reply import Reply
 from aspen.http.server.response_budget import Reservation
 from aspen.http.server.service import HttpService, StreamSignal
+
+# The kernel accepts no more of a large response while it has this much left to send.
+_RESPONSE_KERNEL_UNSENT_BYTES: Final = 65_536
 
 
 class Request:
@@ -152,7 +154,7 @@ class Exchange:
         # Otherwise the kernel would buffer megabytes for each slow reader. The budget wouldn't count them,
         # but a container's memory limit does.
         self.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, limits.RESPONSE_KERNEL_UNSENT_BYTES
+            socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, _RESPONSE_KERNEL_UNSENT_BYTES
         )
         reservation = self.reservation = Reservation(client, self, size_bytes)
         if self.service.response_budget.try_acquire(reservation):

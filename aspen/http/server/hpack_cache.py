@@ -16,6 +16,12 @@ import hpack
 
 from aspen.base import limits
 
+# This many decoded header blocks are cached, each with at most this size and this number of fields.
+HTTP2_CACHED_BLOCKS: Final = 4_096
+_HTTP2_CACHED_BLOCK_BYTES: Final = 256
+_HTTP2_CACHED_FIELDS: Final = 16
+
+
 Field = tuple[bytes, bytes]
 
 _UNKNOWN: Final = 0
@@ -41,12 +47,9 @@ class HeaderDecoder:
         fields: list[Field] = self._decoder.decode(block_untrusted, True)
         if self._table_content() != before:
             self._table_number = _UNKNOWN
-        elif (
-            len(block_untrusted) <= limits.HTTP2_CACHED_BLOCK_BYTES
-            and len(fields) <= limits.HTTP2_CACHED_FIELDS
-        ):
+        elif len(block_untrusted) <= _HTTP2_CACHED_BLOCK_BYTES and len(fields) <= _HTTP2_CACHED_FIELDS:
             self._table_number = self._table_number or _number_of(before)
-            if len(_DECODED) >= limits.HTTP2_CACHED_BLOCKS:
+            if len(_DECODED) >= HTTP2_CACHED_BLOCKS:
                 _DECODED.clear()
             _DECODED[self._table_number, block_untrusted] = fields
         return fields

@@ -35,6 +35,14 @@ from aspen.http.server.service import SERVER_NAME, HttpService
 
 log = structlog.get_logger("aspen.http")
 
+# A request waits this long for a small body before its handler starts.
+_HTTP2_BODY_WAIT_MS: Final = 50
+# A handler is paused while more than this much of its response is unsent.
+_HTTP2_SEND_BUFFER_BYTES: Final = 65_536
+# A response of at most this size takes less memory than its stream, and is left out of that count.
+_HTTP2_UNCHARGED_BYTES: Final = 1_024
+
+
 _SERVER_HEADER: Final = {"Server": SERVER_NAME}
 
 
@@ -300,7 +308,7 @@ class Http2Connection:
                 self._drop_stream(stream)
             else:
                 stream.discard_request()
-        if len(self.framer.output) >= defaults.HTTP2_SEND_BUFFER_BYTES:
+        if len(self.framer.output) >= _HTTP2_SEND_BUFFER_BYTES:
             self._write()
         return stream.id in self._sending_streams
 
@@ -354,7 +362,7 @@ class Http2Stream:
         elif not self.request.expects_small_body:
             self._start()
         elif self._timer is None:
-            self._timer = self._connection.loop.call_later(defaults.HTTP2_BODY_WAIT_MS / 1_000, self._start)
+            self._timer = self._connection.loop.call_later(_HTTP2_BODY_WAIT_MS / 1_000, self._start)
 
     def _start(self) -> None:
         if self._timer is not None:
@@ -406,7 +414,7 @@ class Http2Stream:
 
     def _charge(self, unsent_bytes: int) -> None:
         """Count the unsent data against the listener's budget, unless it is negligible."""
-        if self._is_charged or unsent_bytes > defaults.HTTP2_UNCHARGED_BYTES:
+        if self._is_charged or unsent_bytes > _HTTP2_UNCHARGED_BYTES:
             self._is_charged = unsent_bytes > 0
             self._connection.service.send_budget.charge(self, unsent_bytes)
 
@@ -459,7 +467,7 @@ class Http2Stream:
         if self.stalled_since is None:
             self.stalled_since = time.monotonic()
         self._connection.send_soon(self)
-        if len(self.response.body) > defaults.HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
+        if len(self.response.body) > _HTTP2_SEND_BUFFER_BYTES and not self._writing_paused:
             self._writing_paused = True
             cast(Exchange, self._protocol).pause_writing()
 

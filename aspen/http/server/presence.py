@@ -15,9 +15,13 @@ import asyncio
 import socket
 from typing import Final
 
-from aspen.base.limits import HTTP_PROBE_ACK_TIMEOUT_MS
 from aspen.base.send_queue import TcpInfo, tcp_info
 from aspen.http.server.exchange import Exchange
+
+# A client that has half-closed its connection is sent one byte as a probe. Unless TCP acknowledges that byte
+# within this time, the client counts as disconnected.
+_HTTP_PROBE_ACK_TIMEOUT_MS: Final = 1_000
+
 
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
@@ -64,7 +68,7 @@ class Presence:
         before = self._tcp_info().acknowledged
         self._exchange.write(_FIRST_BYTE)
         self._exchange.bytes_sent_early = len(_FIRST_BYTE)
-        for _ in range(int(HTTP_PROBE_ACK_TIMEOUT_MS / 1_000 / _POLL_S)):
+        for _ in range(int(_HTTP_PROBE_ACK_TIMEOUT_MS / 1_000 / _POLL_S)):
             tcp = self._tcp_info()
             if tcp.state != _CLOSE_WAIT or tcp.acknowledged > before:
                 return tcp.state == _CLOSE_WAIT

@@ -25,6 +25,11 @@ from aspen.http.server.response_budget import ResponseBudget
 from aspen.transport.tcp.clients import Clients
 from aspen.transport.tcp.pool import ConnectionPool, Evictable
 
+# A single stream counts for at most this share of HTTP2_UNSENT_BYTES. Otherwise one large response, such as
+# an export, could exceed the limit by itself and be reset.
+_HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
+
+
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 
@@ -138,7 +143,7 @@ class SendBudget:
         if not unsent_bytes:
             return
         # Cap the charge, so that a single large response, such as an export, can't exceed the budget alone.
-        charge = min(unsent_bytes, int(defaults.HTTP2_UNSENT_BYTES * defaults.HTTP2_UNSENT_STREAM_SHARE))
+        charge = min(unsent_bytes, int(defaults.HTTP2_UNSENT_BYTES * _HTTP2_UNSENT_STREAM_SHARE))
         self._charges[stream] = charge
         self._total += charge
         while self._total > defaults.HTTP2_UNSENT_BYTES:

@@ -31,7 +31,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import HTTP_HALF_CLOSED_HEARTBEAT_MS, HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
+from aspen.base.limits import HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.errors import error_response
@@ -44,6 +44,10 @@ from aspen.http.server.streams import streaming
 from aspen.operations import EVENT_STREAM
 
 log = structlog.get_logger("aspen.http")
+
+# Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.
+_HTTP_HALF_CLOSED_HEARTBEAT_MS: Final = 250
+
 
 _MAX_EVENT_ID_DIGITS: Final = 19
 _HEADERS: Final = {
@@ -168,7 +172,7 @@ class EventStream(ABC):
     async def _write_or_wait(self, writer: AbstractStreamWriter) -> None:
         interval_ms = self._exchange.service.limits.heartbeat_ms
         if self._signal.half_closed:
-            interval_ms = min(interval_ms, HTTP_HALF_CLOSED_HEARTBEAT_MS)
+            interval_ms = min(interval_ms, _HTTP_HALF_CLOSED_HEARTBEAT_MS)
         until_heartbeat_ms = interval_ms - (self._loop.time() - self._sent_at) * 1_000
         if self._exchange.stalled_since is not None:
             await writer.drain()

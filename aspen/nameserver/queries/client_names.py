@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
+from typing import Final
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
@@ -24,6 +25,9 @@ from aspen.state.zones.classless import classless_names
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import in_view
 
+# The names of this many clients are looked up in one step, between which other requests are served.
+_QUERY_CLIENT_NAMES_SLICE: Final = 16
+
 
 @lru_cache(maxsize=1)
 def _view_table(views: tuple[tuple[str, ViewDefinition], ...]) -> ViewTable:
@@ -39,7 +43,7 @@ class ClientNames:
         """Return the names of those clients that have one. A shortened address never does."""
         views = _view_table(tuple(Audiences(self._zones).views.items()))
         names = {}
-        async for batch in Pace().batches(set(clients), limits.QUERY_CLIENT_NAMES_SLICE):
+        async for batch in Pace().batches(set(clients), _QUERY_CLIENT_NAMES_SLICE):
             for client in batch:
                 address = parse_address(client)
                 if address is not None and (name := self._name(address, views.for_address(address.packed))):

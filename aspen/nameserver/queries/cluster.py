@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from operator import attrgetter
+from typing import Final
 
 import msgspec
 
@@ -23,6 +24,12 @@ from aspen.nameserver.queries.core.summary import (
 )
 from aspen.nameserver.queries.exchange import Absence, Exchange, OpenWatch, PollWatch, Summarize
 from aspen.operations.queries import AnsweredQuery, QueryEvent, QueryMember, TopQueries
+
+# Members that start within this time of the first one have started together.
+_QUERY_START_SPREAD_S: Final = 30
+# A watch keeps this many queries for a client that reads slowly.
+QUERY_WATCH_UNREAD: Final = 2_000
+
 
 Members = Mapping[int, str]
 """The names of members, by node ID."""
@@ -54,7 +61,7 @@ async def gather_top(exchange: Exchange, members: Members, question: Summarize, 
 def _with_period(member: QueryMember, own: Summary | None, merged: Summary) -> QueryMember:
     if own is None:
         return member
-    is_partial = own.started_s > max(merged.since_s, merged.started_s + limits.QUERY_START_SPREAD_S)
+    is_partial = own.started_s > max(merged.since_s, merged.started_s + _QUERY_START_SPREAD_S)
     return msgspec.structs.replace(member, since_s=own.since_s, is_partial=is_partial)
 
 
@@ -181,7 +188,7 @@ class ClusterWatch:
     def _add(self, node_id: int, batch: Batch) -> None:
         if batch == Batch():
             return
-        kept = batch.entries[: limits.QUERY_WATCH_UNREAD - len(self._queries)]
+        kept = batch.entries[: QUERY_WATCH_UNREAD - len(self._queries)]
         self._queries += [AnsweredQuery(node_id=node_id, **msgspec.structs.asdict(entry)) for entry in kept]
         self._skipped += batch.skipped + len(batch.entries) - len(kept)
         self._is_estimate |= batch.is_estimate

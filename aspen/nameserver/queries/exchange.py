@@ -32,6 +32,9 @@ from aspen.nameserver.queries.watches import Watch
 
 log = structlog.get_logger("aspen.queries")
 
+# A node remembers this many requests, to recognize one that is delivered twice.
+_QUERY_RECENT_REQUESTS: Final = 1_024
+
 
 class Summarize(msgspec.Struct, frozen=True, tag="summarize"):
     window: Window
@@ -163,7 +166,7 @@ class Exchange:
         self._send_frame = send
         self._tasks = Tasks()
         self._replies: AwaitedReplies[_Reply] = AwaitedReplies()
-        self._recent_requests: deque[int] = deque(maxlen=limits.QUERY_RECENT_REQUESTS)
+        self._recent_requests: deque[int] = deque(maxlen=_QUERY_RECENT_REQUESTS)
 
     async def ask[T: (Summary, Batch)](self, node_id: int, question: Question, kind: type[T]) -> T | Absence:
         reply = await self._replies.ask(

@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from aspen.base.limits import QUERY_LOG_FLUSH_MS, QUERY_LOG_PER_S, QUERY_LOG_VIEWS, QUERY_LOG_ZONES
+from aspen.base.limits import QUERY_LOG_PER_S, QUERY_LOG_VIEWS, QUERY_LOG_ZONES
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import RCODE_MASK
 from aspen.dns.wire.name import name_to_text
@@ -28,6 +28,10 @@ from aspen.nameserver.queries.core.text import rcode_name
 from aspen.nameserver.query_samples import Sample
 
 log = structlog.get_logger("aspen.dns.queries")
+
+# Lines are buffered for this long before they are written.
+QUERY_LOG_FLUSH_MS: Final = 200
+
 
 OTHER_ZONES: Final = "other"
 _OTHER_VIEWS: Final = "(other)"  # A view may be called `other`.

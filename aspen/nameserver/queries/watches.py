@@ -36,6 +36,10 @@ from aspen.nameserver.queries.sources import Sources, reading_sources
 from aspen.nameserver.query_samples import Match, QueryFilter
 from aspen.state.zones.reader import LmdbZones
 
+# The maximum number of entries that a watch returns at once.
+_QUERY_WATCH_BATCH: Final = 100
+
+
 _QUERY_ONLY_TYPES: Final[tuple[int, ...]] = (0, OPT, *range(128, 256))
 _QUOTED_CHARS: Final = 60
 _ANSWER_CHARS: Final = 256
@@ -122,7 +126,7 @@ class Watch:
     async def next_batch(self) -> Batch:
         """Wait until there is something to report. Nothing is lost if this is cancelled."""
         await self._has_news.wait()
-        count = min(len(self._entries), limits.QUERY_WATCH_BATCH)
+        count = min(len(self._entries), _QUERY_WATCH_BATCH)
         batch = Batch(tuple(self._entries.popleft() for _ in range(count)), self._skipped, self._is_estimate)
         self._skipped = 0
         self._is_estimate = False

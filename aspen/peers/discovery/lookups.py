@@ -36,6 +36,12 @@ from aspen.pkarr.client import DnsSource
 from aspen.pkarr.core.records import parse_address, txt_strings
 from aspen.transport.quic import udp
 
+# At most this many nodes are used from one response.
+_LOOKUP_NODES: Final = 64
+# The maximum size of the file that caches the members' last known addresses.
+_ADDRESS_CACHE_BYTES: Final = 1_048_576
+
+
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
 _SRV_PORT_OFFSET: Final = 4
@@ -59,7 +65,7 @@ def read_nodes(message: bytes) -> list[Peer]:
                 addresses.append(address)
         if endpoint_id is not None and addresses:
             nodes.append(Peer(endpoint_id, tuple(addresses[: limits.ADDRESSES_PER_PEER])))
-    return nodes[: limits.LOOKUP_NODES]
+    return nodes[:_LOOKUP_NODES]
 
 
 def read_hosts(message: bytes) -> list[Address]:
@@ -71,7 +77,7 @@ def read_hosts(message: bytes) -> list[Address]:
         target, _ = read_name(message, record.rdata_start + _SRV_FIXED_BYTES)
         if target != ROOT and port:  # A target of "." means that the service is unavailable (RFC 2782).
             hosts.append((name_to_text(target).rstrip("."), port))
-    return hosts[: limits.LOOKUP_NODES]
+    return hosts[:_LOOKUP_NODES]
 
 
 def _answers(message: bytes, rrtype: int) -> Iterator[WireRecord]:
@@ -102,7 +108,7 @@ class AddressCache:
         """Return the cached addresses, or an empty mapping if the file is missing or corrupt."""
         try:
             with open(self._file, "rb") as file:
-                stored = _DECODER.decode(file.read(limits.ADDRESS_CACHE_BYTES))
+                stored = _DECODER.decode(file.read(_ADDRESS_CACHE_BYTES))
             self._written = {decode_key(key): addresses for key, addresses in stored.items()}
         except FileNotFoundError:
             pass
@@ -238,7 +244,7 @@ class BootstrapHosts:
                 return False
             return self._add_address(endpoint_id, udp.host_and_port(target), source)
 
-        are_new = await asyncio.gather(*map(probe, targets[: limits.LOOKUP_NODES]))
+        are_new = await asyncio.gather(*map(probe, targets[:_LOOKUP_NODES]))
         record(silent)
         return any(are_new)
 

@@ -31,15 +31,7 @@ from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import (
-    MDNS_LINKS,
-    MDNS_LOOKUP_MS,
-    MDNS_LOOKUPS,
-    MDNS_QUERY_MS,
-    MDNS_REFRESH_MS,
-    MDNS_RETRY_MS,
-    MDNS_STARTUP_MS,
-)
+from aspen.base.limits import MDNS_REFRESH_MS, MDNS_STARTUP_MS
 from aspen.base.tasks import Tasks, start_task
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import IdentityError
@@ -49,6 +41,17 @@ from aspen.peers.discovery.lookups import poll_sources
 from aspen.peers.local_addresses import link_addresses
 
 log = structlog.get_logger("aspen.mdns")
+
+# A node announces itself on at most this many network links.
+_MDNS_LINKS: Final = 16
+# At most this many services are resolved concurrently, each with this timeout.
+_MDNS_LOOKUPS: Final = 64
+_MDNS_LOOKUP_MS: Final = 3_000
+# Aspen waits this long for zeroconf to send a query, because zeroconf delays each query by up to 120 ms.
+_MDNS_QUERY_MS: Final = 500
+# After multicast DNS fails on a link, it is retried after this delay.
+_MDNS_RETRY_MS: Final = 30_000
+
 
 SERVICE: Final = "_aspen._udp.local."
 SOURCE: Final = "mdns"
@@ -86,9 +89,9 @@ class Mdns:
         self._pending_lookups: set[tuple[Zeroconf, str]] = set()
 
     def _links(self) -> dict[str, list[str]]:
-        """Return this node's addresses for each network interface, up to `MDNS_LINKS` interfaces."""
+        """Return this node's addresses for each network interface, up to `_MDNS_LINKS` interfaces."""
         host, _ = self._own_address()
-        return dict(islice(link_addresses(host).items(), MDNS_LINKS))
+        return dict(islice(link_addresses(host).items(), _MDNS_LINKS))
 
     async def run(self) -> None:
         """Run multicast DNS on each link, and restart it whenever the machine's addresses change."""
@@ -115,7 +118,7 @@ class Mdns:
                 log.warning("mdns_unavailable", address=addresses[0], reason=str(error), hint="will retry")
             except Exception:
                 log_internal_error(log, "mdns_failed", hint="will retry")
-            await asyncio.sleep(MDNS_RETRY_MS / 1000)
+            await asyncio.sleep(_MDNS_RETRY_MS / 1000)
 
     async def _run_link(self, interface: str, addresses: list[str]) -> None:
         """Announce this node's addresses on the link where they are valid (RFC 6762 §6.2), and browse it."""
@@ -149,7 +152,7 @@ class Mdns:
         async with AsyncServiceBrowser(
             zeroconf, SERVICE, handlers=[self._on_service_change], question_type=multicast
         ):
-            await asyncio.sleep(MDNS_QUERY_MS / 1000)
+            await asyncio.sleep(_MDNS_QUERY_MS / 1000)
         return False
 
     async def _keep_announcing(self, zeroconf: AsyncZeroconf, interface: str, addresses: list[str]) -> None:
@@ -188,7 +191,7 @@ class Mdns:
         needs_lookup = (
             state_change is not ServiceStateChange.Removed and (zeroconf, name) not in self._pending_lookups
         )
-        if needs_lookup and name != self._name and len(self._pending_lookups) < MDNS_LOOKUPS:
+        if needs_lookup and name != self._name and len(self._pending_lookups) < _MDNS_LOOKUPS:
             self._pending_lookups.add((zeroconf, name))
             self._tasks.start(self._resolve_service(zeroconf, service_type, name))
 
@@ -196,7 +199,7 @@ class Mdns:
         try:
             endpoint_id = decode_key(name[:_LABEL_CHARS])
             info = AsyncServiceInfo(service_type, name)
-            if not await info.async_request(zeroconf, MDNS_LOOKUP_MS) or not info.port:
+            if not await info.async_request(zeroconf, _MDNS_LOOKUP_MS) or not info.port:
                 return
             tags = {cluster_tag(topic).encode() for topic in self._topics()}
             for host in info.parsed_scoped_addresses(IPVersion.V4Only):

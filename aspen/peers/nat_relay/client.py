@@ -31,6 +31,13 @@ from aspen.transport.quic.udp import Relays
 
 log = structlog.get_logger("aspen.relay")
 
+# After a NAT relay reports that a peer isn't connected to it, dials to that peer prefer other relays for this
+# long.
+_RELAY_PEER_ABSENT_MS: Final = 10_000
+# A client remembers such reports for at most this many peers.
+_RELAY_ABSENT_PEERS: Final = 1_024
+
+
 Receive = Callable[[bytes, bytes], None]
 """A callback that takes the sender's endpoint ID and the datagram."""
 
@@ -328,8 +335,8 @@ class RelayPool(Relays):
         self.receive(relay, peer, datagram)
 
     def _mark_absent(self, relay: str, peer: EndpointId) -> None:
-        until = time.monotonic() + limits.RELAY_PEER_ABSENT_MS / 1000
-        keep_latest(self._absent_until, (relay, peer), until, limits.RELAY_ABSENT_PEERS)
+        until = time.monotonic() + _RELAY_PEER_ABSENT_MS / 1000
+        keep_latest(self._absent_until, (relay, peer), until, _RELAY_ABSENT_PEERS)
 
 
 class LocalRelay:

@@ -52,6 +52,10 @@ from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.errors import ConfigError, RelayError, invariant
 from aspen.identity import Authenticator, EndpointId, Identity, verify
 
+# The maximum length of a NAT relay's name, which consists of its host and port.
+_RELAY_NAME_BYTES: Final = 261
+
+
 VERSION: Final = 1
 NONCE_BYTES: Final = 32
 KEY_BYTES: Final = 32
@@ -151,7 +155,7 @@ def encode_frame(frame: Frame) -> bytes:
             return _CHALLENGE_BODY.pack(_CHALLENGE, VERSION, nonce, wants_secret)
         case Proof(endpoint_id, signature, mac, name):
             octets = name.encode()
-            invariant(len(octets) <= limits.RELAY_NAME_BYTES, "the relay's name is too long")
+            invariant(len(octets) <= _RELAY_NAME_BYTES, "the relay's name is too long")
             return _PROOF_BODY.pack(_PROOF, VERSION, endpoint_id, signature, mac) + octets
         case Welcome(udp_port, token):
             return _WELCOME_BODY.pack(_WELCOME, VERSION, udp_port, token)
@@ -194,7 +198,7 @@ def decode_frame(data_untrusted: bytes) -> Frame:
         if kind == _PROOF:
             head = data_untrusted[: _PROOF_BODY.size]
             name = data_untrusted[_PROOF_BODY.size :]
-            if len(name) > limits.RELAY_NAME_BYTES:
+            if len(name) > _RELAY_NAME_BYTES:
                 raise RelayError("malformed", "the relay's name is too long")
             _, _, endpoint_id, signature, mac = _PROOF_BODY.unpack(head)
             return Proof(endpoint_id, signature, mac, name.decode())
@@ -309,7 +313,7 @@ def parse_relay_url(setting: str, text: str) -> RelayUrl:
     name = f"[{host}]" if ":" in host else host
     if port is not None and port != _DEFAULT_PORTS[scheme]:
         name += f":{port}"
-    if len(name) > limits.RELAY_NAME_BYTES:
+    if len(name) > _RELAY_NAME_BYTES:
         raise ConfigError(f"{setting}: the relay's host name is too long")
     path = parts.path if parts.path not in ("", "/") else PATH
     return RelayUrl(f"{scheme}://{name}{path}", name)

@@ -46,6 +46,12 @@ from aspen.transport.tls.certificates import Certificates, certificate_metrics
 
 log = structlog.get_logger("aspen.relay")
 
+# At most this many clients may be in the handshake at once, in total and from one address.
+_RELAY_HANDSHAKES: Final = 64
+RELAY_HANDSHAKES_PER_ADDRESS: Final = 8
+assert RELAY_HANDSHAKES_PER_ADDRESS < _RELAY_HANDSHAKES  # A single address must not lock out new clients.
+
+
 _ContextFactory = Callable[..., ssl.SSLContext] | None
 _CLOSE_TIMEOUT_S: Final = 1.0  # How long to wait for a client to acknowledge a close.
 _CLOSE_REFUSED: Final = 4_000  # A WebSocket close code for private use (RFC 6455 §7.4.2).
@@ -100,9 +106,7 @@ class RelayServer:
         self._access = access
         self._certificate_names = certificate_names
         self._sessions_by_token: dict[bytes, core.RelaySession] = {}
-        self.handshakes = ConcurrencyLimiter[object](
-            limits.RELAY_HANDSHAKES, limits.RELAY_HANDSHAKES_PER_ADDRESS
-        )
+        self.handshakes = ConcurrencyLimiter[object](_RELAY_HANDSHAKES, RELAY_HANDSHAKES_PER_ADDRESS)
         self._handlers: set[asyncio.Task[Any]] = set()
 
     @property
@@ -331,7 +335,7 @@ class StandaloneRelay(MetricsPage):
             access, relay_limits, lambda: certificates.bundle.names if certificates else ()
         )
         self._guard = AdminGuard(tokens)
-        self._limits = HttpLimits(streams=relay_limits.clients + limits.RELAY_HANDSHAKES)
+        self._limits = HttpLimits(streams=relay_limits.clients + _RELAY_HANDSHAKES)
         self._certificates = certificates
         self._router = Router()
         self.server.add_routes(self._router)

@@ -16,6 +16,16 @@ from aspen.base.ratelimit import keep_latest
 from aspen.identity import Address
 from aspen.pkarr.core.krpc import DhtContact
 
+# A query has *stalled* after this many average round trips, but not before its timeout divided by the second
+# value. The next node is then asked too.
+_DHT_STALL_ROUND_TRIPS: Final = 2
+_DHT_STALL_DIVISOR: Final = 5
+# A lookup prefers to start from nodes that have used up at most this much of their burst.
+_DHT_NODE_BUSY_QUERIES: Final = 3
+# The queries to this many nodes are counted.
+_DHT_PACED_NODES: Final = 8_192
+
+
 _ROUND_TRIP_GAIN: Final = 1 / 16
 """The weight of a new sample in the average round-trip time."""
 
@@ -43,7 +53,7 @@ class Contacts:
     def seeds(self, target: bytes, now_s: float) -> list[DhtContact]:
         """Return the nodes to start a lookup from: the closest ones, preferably those that aren't busy."""
         target_int = int.from_bytes(target)
-        busy_after_s = now_s + limits.DHT_NODE_BUSY_QUERIES / limits.DHT_NODE_QUERIES_PER_S
+        busy_after_s = now_s + _DHT_NODE_BUSY_QUERIES / limits.DHT_NODE_QUERIES_PER_S
         refilled_at_s = self._refilled_at_s
         ranked = (
             (refilled_at_s.get(address, now_s) > busy_after_s, node_id ^ target_int, address)
@@ -59,11 +69,11 @@ class Contacts:
         refilled_at_s = max(self._refilled_at_s.get(address, now_s), now_s) + interval_s
         if refilled_at_s > now_s + burst * interval_s:
             return False
-        keep_latest(self._refilled_at_s, address, refilled_at_s, limits.DHT_PACED_NODES)
+        keep_latest(self._refilled_at_s, address, refilled_at_s, _DHT_PACED_NODES)
         return True
 
     @property
     def stall_s(self) -> float:
         """The time after which a query probably won't be answered."""
-        shortest_s = limits.DHT_QUERY_MS / limits.DHT_STALL_DIVISOR / 1_000
-        return max(shortest_s, limits.DHT_STALL_ROUND_TRIPS * self._round_trip_s)
+        shortest_s = limits.DHT_QUERY_MS / _DHT_STALL_DIVISOR / 1_000
+        return max(shortest_s, _DHT_STALL_ROUND_TRIPS * self._round_trip_s)

@@ -6,9 +6,9 @@ have responded. Each query is a BEP 44 `get`, whose response also contains any i
 The same lookup therefore serves both to read an item and to find the nodes that should store it.
 
 Many contacts in the public DHT are silent. A query that is much slower than usual has *stalled*: it gives up
-its place to the next node, but its response still counts. Only the `DHT_AWAITED` closest nodes, which are the
-likeliest to have the item, are awaited until their queries time out. A caller in a hurry can stop as soon as
-that many responsive nodes are known, and no closer one remains to be asked.
+its place to the next node, but its response still counts. Only the `_DHT_AWAITED` closest nodes, which are
+the likeliest to have the item, are awaited until their queries time out. A caller in a hurry can stop as soon
+as that many responsive nodes are known, and no closer one remains to be asked.
 
 A lookup also ends if the network fails on the way, so its end proves nothing. It is *conclusive* only if
 enough of the closest nodes that it has heard of have responded.
@@ -29,17 +29,20 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import islice
 from operator import attrgetter
+from typing import Final
 
-from aspen.base.limits import (
-    DHT_AWAITED,
-    DHT_CLOSEST,
-    DHT_CONTACTS_PER_ANSWER,
-    DHT_ENOUGH_NODES,
-    DHT_LOOKUP_CANDIDATES,
-    DHT_LOOKUP_QUERIES,
-)
+from aspen.base.limits import DHT_CLOSEST, DHT_ENOUGH_NODES
 from aspen.identity import Address
 from aspen.pkarr.core.krpc import DhtContact, is_public, is_valid
+
+# A lookup waits for stalled queries only to this many closest nodes. Other clients store items on as few.
+_DHT_AWAITED: Final = 8
+# A lookup sends at most this many queries, and tracks at most this many candidate nodes.
+DHT_LOOKUP_QUERIES: Final = 128
+DHT_LOOKUP_CANDIDATES: Final = 256
+# At most this many contacts are used from one response.
+DHT_CONTACTS_PER_ANSWER: Final = 20
+
 
 _INVALID_ID_PENALTY = 1 << 160
 """Added to the distance of a node with an invalid ID. It exceeds any XOR distance between 160-bit IDs."""
@@ -165,13 +168,13 @@ class Lookup:
         if _State.QUERIED in states or (_State.NEW in states and self.query_count < DHT_LOOKUP_QUERIES):
             return False
         alive = self._closest_in((*_PROMISING, _State.STALLED))
-        awaited = alive[:DHT_AWAITED] if self.is_conclusive else alive
+        awaited = alive[:_DHT_AWAITED] if self.is_conclusive else alive
         return not any(node.state is _State.STALLED for node in awaited)
 
     @property
     def has_converged(self) -> bool:
         """True if the lookup is conclusive, and only stalled or more distant nodes have yet to respond."""
-        nodes = self._closest_in(_PROMISING)[:DHT_AWAITED]
+        nodes = self._closest_in(_PROMISING)[:_DHT_AWAITED]
         return all(node.state is _State.ANSWERED for node in nodes) and self.is_conclusive
 
     @property

@@ -29,6 +29,12 @@ from aspen.pkarr.front_end.messages import SocketCredit, WithSocket
 
 log = structlog.get_logger("aspen.front_end")
 
+# At most this many datagrams are read from a channel in one iteration of the event loop.
+_FRONT_END_READ_DATAGRAMS: Final = 8
+# If the kernel allows no more sockets in transit, the sender tries again at this interval.
+_FRONT_END_RETRY_MS: Final = 20
+
+
 _DESCRIPTOR_BYTES: Final = 4
 _ANCILLARY_BYTES: Final = socket.CMSG_SPACE(limits.FRONT_END_BATCH_SOCKETS * _DESCRIPTOR_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -130,7 +136,7 @@ class Channel:
         self._update_congestion()
 
     def _retry_later(self) -> None:
-        self._retry_timer = self._loop.call_later(limits.FRONT_END_RETRY_MS / 1_000, self._retry)
+        self._retry_timer = self._loop.call_later(_FRONT_END_RETRY_MS / 1_000, self._retry)
         if not self._has_logged_delay:
             self._has_logged_delay = True
             log.warning(
@@ -162,7 +168,7 @@ class Channel:
 
     def _receive(self) -> None:
         try:
-            for _ in range(limits.FRONT_END_READ_DATAGRAMS):
+            for _ in range(_FRONT_END_READ_DATAGRAMS):
                 if self._is_open:
                     self._receive_datagram()
         except BlockingIOError:

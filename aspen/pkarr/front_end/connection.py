@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from aspen.base import limits
 from aspen.base.ratelimit import keep_latest
@@ -29,12 +29,27 @@ from aspen.transport.tcp.pool import ConnectionPool
 from aspen.transport.tcp.transport import TcpTransport
 from aspen.transport.tls.transport import TlsTransport
 
+# A worker counts as busy while it has this many handshakes and unanswered PUTs.
+FRONT_END_BUSY_CLIENTS: Final = 12
+# For a proxy, it counts as busy while it has this many unanswered PUTs.
+FRONT_END_BUSY_PROXY_PUTS: Final = 3
+# A worker recognizes this many recent clients behind proxies.
+_FRONT_END_PROXIED_CLIENTS: Final = 128
+# A busy worker collects the PUTs of new connections for this long before it sends them to the node.
+_FRONT_END_HOLD_MS: Final = 10
+# It sends them earlier whenever it has verified this many PUTs.
+_FRONT_END_HOLD_PUTS: Final = 32
+# PUTs that aren't held are sent at the end of an iteration of the event loop, or once there are this many.
+_FRONT_END_FLUSH_PUTS: Final = 8
+# If the body of a PUT takes longer than this to arrive, the connection is passed on to the node.
+_FRONT_END_BODY_MS: Final = 1_000
+
 
 class PutService:
     """The state that a worker's connections share. It sends their PUTs to the node in batches.
 
     Waking the node costs more than a PUT does, so a busy worker holds the first PUT of a connection for up to
-    `FRONT_END_HOLD_MS`. A client that reuses its connection is never held, as it may have more to send.
+    `_FRONT_END_HOLD_MS`. A client that reuses its connection is never held, as it may have more to send.
 
     A proxy reuses its connections for different clients, whose addresses it adds to the headers. Its PUT is
     therefore held unless the same headers have been seen recently.
@@ -71,25 +86,25 @@ class PutService:
         put_id = self._last_put_id
         self.unanswered[put_id] = connection
         if connection.is_proxy and connection.is_reused:
-            is_busy = len(self.unanswered) >= limits.FRONT_END_BUSY_PROXY_PUTS
+            is_busy = len(self.unanswered) >= FRONT_END_BUSY_PROXY_PUTS
             _, _, header_lines = head.partition(b"\r\n")
             is_held = is_busy and header_lines not in self._proxied_heads
             expects_more = is_held  # The worker can't see the proxy's handshakes.
-            keep_latest(self._proxied_heads, header_lines, None, limits.FRONT_END_PROXIED_CLIENTS)
+            keep_latest(self._proxied_heads, header_lines, None, _FRONT_END_PROXIED_CLIENTS)
         else:
             handshakes = self._count_handshakes()
-            is_busy = len(self.unanswered) + handshakes >= limits.FRONT_END_BUSY_CLIENTS
+            is_busy = len(self.unanswered) + handshakes >= FRONT_END_BUSY_CLIENTS
             is_held = is_busy and not connection.is_reused
             expects_more = is_held and handshakes > 0
         self._held.append(
             Put(put_id, connection.port, connection.host, head, public_key, payload, received_s, expects_more)
         )
-        if not is_held or put_id % limits.FRONT_END_HOLD_PUTS == 0:
+        if not is_held or put_id % _FRONT_END_HOLD_PUTS == 0:
             self.send_held()
-            if self.channel.unsent_count() >= limits.FRONT_END_FLUSH_PUTS:
+            if self.channel.unsent_count() >= _FRONT_END_FLUSH_PUTS:
                 self.channel.flush()  # The node can replicate these while the next ones are verified.
         elif self._timer is None:
-            self._timer = self._loop.call_later(limits.FRONT_END_HOLD_MS / 1_000, self.send_held)
+            self._timer = self._loop.call_later(_FRONT_END_HOLD_MS / 1_000, self.send_held)
         return put_id
 
     def send_held(self) -> None:
@@ -243,7 +258,7 @@ class PutConnection:
             if waited_ms > self._service.setup.send_ms:
                 self._transport.abort()
         elif self._received:
-            if waited_ms > limits.FRONT_END_BODY_MS:
+            if waited_ms > _FRONT_END_BODY_MS:
                 self._pass_on()
         elif waited_ms > self._service.setup.head_ms:
             self._transport.close()

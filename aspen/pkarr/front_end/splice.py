@@ -9,20 +9,24 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
-from typing import cast
+from typing import Final, cast
 
-from aspen.base import limits
 from aspen.base.ratelimit import ConcurrencyLimiter
 from aspen.base.telemetry.descriptors import file_limit
 from aspen.pkarr.front_end.messages import OpenTunnel
 from aspen.pkarr.front_end.tunnel import Tunnel, Tunnels
+
+# A worker waits for at most this many clients to close a connection that the node has closed.
+_FRONT_END_CLOSING: Final = 1_024
+# Those connections may use at most this share of the file limit.
+_FRONT_END_CLOSING_FILE_SHARE: Final = 1 / 16
 
 
 class Splices:
     def __init__(self, tunnels: Tunnels) -> None:
         self.tunnels = tunnels
         self.tunnel_ids = count()
-        capacity = min(limits.FRONT_END_CLOSING, int(file_limit() * limits.FRONT_END_CLOSING_FILE_SHARE))
+        capacity = min(_FRONT_END_CLOSING, int(file_limit() * _FRONT_END_CLOSING_FILE_SHARE))
         self.closing: ConcurrencyLimiter[asyncio.Transport] = ConcurrencyLimiter(
             capacity, capacity, on_evict=lambda client: client.abort()
         )

@@ -32,6 +32,12 @@ from aspen.transport.tls.contexts import ClusterOffer
 
 log = structlog.get_logger("aspen.front_end")
 
+# A worker that has ended its service is killed unless it exits within this time.
+_FRONT_END_EXIT_MS: Final = 200
+# A poll lowers the workers' limit per client for at most this many clients.
+_FRONT_END_POLL_CLIENTS: Final = 1_024
+
+
 _WORKERS_ACCEPT: Final = "the workers accept"
 _COMMAND: Final = (sys.executable, "-P", "-m", "aspen.pkarr.front_end")
 """`-P` keeps the working directory out of the import path."""
@@ -202,7 +208,7 @@ class Supervisor:
         https = self._http.tls
         health_checkers = [] if https is None else https.clients.health_checkers
         max_connections = (pool.capacity - len(pool)) // self.count
-        rooms = pool.room_by_client(limits.FRONT_END_POLL_CLIENTS)
+        rooms = pool.room_by_client(_FRONT_END_POLL_CLIENTS)
         client_limits = {client: room // self.count for client, room in rooms.items()}
         link.channel.send(messages.Poll(max_connections, client_limits, health_checkers))
 
@@ -236,7 +242,7 @@ class Supervisor:
 async def _end(process: asyncio.subprocess.Process) -> None:
     """Give a process a moment to exit, so that its own exit status is reported, and then kill it."""
     try:
-        await asyncio.wait_for(process.wait(), limits.FRONT_END_EXIT_MS / 1_000)
+        await asyncio.wait_for(process.wait(), _FRONT_END_EXIT_MS / 1_000)
     except TimeoutError:
         with suppress(ProcessLookupError):
             process.kill()

@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Mapping
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
@@ -25,6 +25,10 @@ from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.core.records import format_answers
 from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRecord, PacketRetention
 from aspen.state.ports import Proposer
+
+# A listing shows this many records of each packet, and this many characters of each record.
+_PKARR_LIST_RECORDS: Final = 6
+_PKARR_LIST_RECORD_CHARS: Final = 200
 
 
 class _Filter:
@@ -84,7 +88,7 @@ class PacketListing:
     def _summarize(self, record: PacketRecord, age_ms: int) -> PacketSummary:
         key = encode_key(record.public_key)
         answers = format_answers(record.message)
-        records = tuple(_preview(answer, key) for answer in islice(answers, limits.PKARR_LIST_RECORDS))
+        records = tuple(_preview(answer, key) for answer in islice(answers, _PKARR_LIST_RECORDS))
         return PacketSummary(
             key=key,
             state="expired" if self._retention.is_expired(record, self._clock) else "live",
@@ -101,5 +105,5 @@ def _preview(answer: str, key: str) -> str:
     owner, _ttl, _class, type_and_data = answer.split(" ", 3)
     name = "@" if owner == f"{key}." else owner.removesuffix(f".{key}.")
     text = f"{name} {type_and_data}"
-    room = limits.PKARR_LIST_RECORD_CHARS
+    room = _PKARR_LIST_RECORD_CHARS
     return text if len(text) <= room else f"{text[:room]}..."

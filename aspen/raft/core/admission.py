@@ -27,7 +27,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final, NamedTuple, Protocol
 
-from aspen.base.limits import RAFT_CATCH_UP_ENTRIES, RAFT_MEMBERS
+from aspen.base.limits import RAFT_MEMBERS
 from aspen.errors import ControlPlaneError, RaftWireError
 from aspen.identity import Address
 from aspen.raft.core import membership
@@ -47,6 +47,10 @@ from aspen.raft.core.ports import MARKER, open_envelope, seal
 from aspen.raft.core.progress import ReplicationState
 from aspen.raft.core.roster import ChangeContext, Member, NextKey, Roster, decode_context, encode_context
 from aspen.raft.core.state import RaftState, Role
+
+# A learner that lags by more entries than this can't be promoted to voter yet.
+RAFT_CATCH_UP_ENTRIES: Final = 1_000
+
 
 InitialMember = tuple[int, bytes, tuple[Address, ...]]
 """The node ID, endpoint ID and addresses of an initial member."""

@@ -26,6 +26,15 @@ from aspen.raft.core.messages import ConfChangeV2
 from aspen.raft.core.ports import Waiter, encode_trace_marker
 from aspen.raft.core.roster import decode_context, encode_context
 
+# The time limits of writes and reads allow for an election timeout of up to this long. With a longer one,
+# they grow by twice the difference, because an election with a split vote takes two timeouts.
+_RAFT_USUAL_ELECTION_MS: Final = 3_000
+# A write also gets the time that its command needs to cross a link of this speed.
+_RAFT_SLOW_LINK_BYTES_PER_MS: Final = 50
+# An unanswered ReadIndex request is retried after this long.
+RAFT_READ_RETRY_MS: Final = 500
+
+
 _COUNTER_BYTES: Final = 8
 
 _ROUNDS_IN_EXTRA_WAIT: Final = 4
@@ -37,8 +46,8 @@ Batch = Sequence[tuple[bytes, bytes]]
 
 def _extra_wait_ms(election_ms: int, size_bytes: int = 0) -> int:
     """Return what a long election timeout and a large command add to the time limit of a request."""
-    for_election_ms = 2 * max(0, election_ms - limits.RAFT_USUAL_ELECTION_MS)
-    for_transfer_ms = size_bytes // limits.RAFT_SLOW_LINK_BYTES_PER_MS
+    for_election_ms = 2 * max(0, election_ms - _RAFT_USUAL_ELECTION_MS)
+    for_transfer_ms = size_bytes // _RAFT_SLOW_LINK_BYTES_PER_MS
     return min(for_election_ms + for_transfer_ms, limits.RAFT_EXTRA_WAIT_MS)
 
 
@@ -343,7 +352,7 @@ class PendingReads:
     def expire(self, now_s: float, reason: str | None = None) -> None:
         """Fail the reads that have timed out, and retry a round whose messages were probably lost."""
         limit_ms = limits.RAFT_READ_MS + _extra_wait_ms(self._election_ms)
-        retry_ms = limits.RAFT_READ_RETRY_MS + _extra_wait_ms(self._election_ms) // _ROUNDS_IN_EXTRA_WAIT
+        retry_ms = RAFT_READ_RETRY_MS + _extra_wait_ms(self._election_ms) // _ROUNDS_IN_EXTRA_WAIT
         cutoff_s = now_s - limit_ms / 1000
         while self._open and (self._open[0][0] <= cutoff_s or self._open[0][1].done()):
             _give_up(self._open.popleft()[1], reason)

@@ -27,9 +27,14 @@ from typing import Any, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.base.limits import RAFT_REMOVED_MEMBERS, RAFT_REMOVED_VOTES_MS
 from aspen.errors import NoLeader, RaftWireError
 from aspen.raft.core.messages import ConfChangeType, ConfChangeV2, ConfState, Message, MessageType
+
+# The keys of this many former members are remembered, so that they can be notified of their removal.
+RAFT_REMOVED_MEMBERS: Final = 64
+# A removed member keeps voting this long, because other members may not know of the removal yet.
+_RAFT_REMOVED_VOTES_MS: Final = 10_000
+
 
 CLUSTER_ID_BYTES: Final = 16
 NO_CLUSTER: Final = bytes(CLUSTER_ID_BYTES)
@@ -274,7 +279,7 @@ class RemovalStatus:
         """Return False for a vote request if this node was removed too long ago to keep voting."""
         if not self.removed or message.type not in _VOTE_REQUESTS:
             return True
-        return self.removed_ms < RAFT_REMOVED_VOTES_MS
+        return self.removed_ms < _RAFT_REMOVED_VOTES_MS
 
     def check(self) -> None:
         """Raise `NoLeader` if this node was removed, because it can't write or read linearizably."""

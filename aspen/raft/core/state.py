@@ -35,6 +35,10 @@ from aspen.raft.core.membership import Configuration, ProgressDefaults, Progress
 from aspen.raft.core.messages import LOCAL_APPLY_THREAD, NO_NODE, HardState, Message, MessageType
 from aspen.raft.core.progress import joint_committed_index
 
+# The leader drops proposals while its uncommitted entries exceed this size.
+RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
+
+
 _ROUND_BYTES: Final = 8
 _ROUNDS_REMEMBERED: Final = 64
 
@@ -159,7 +163,7 @@ class RaftConfig:
     can then be returned for applying before they are durable on this node."""
     max_message_bytes: int = limits.RAFT_MESSAGE_BYTES
     max_committed_bytes_per_ready: int = limits.RAFT_COMMITTED_BYTES_PER_READY
-    max_uncommitted_bytes: int = limits.RAFT_UNCOMMITTED_BYTES
+    max_uncommitted_bytes: int = RAFT_UNCOMMITTED_BYTES
     max_inflight_messages: int = limits.RAFT_INFLIGHT_MESSAGES
     max_inflight_bytes: int = limits.RAFT_INFLIGHT_BYTES
     check_quorum: bool = False

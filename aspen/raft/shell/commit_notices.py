@@ -16,8 +16,15 @@ from asyncio import TimerHandle
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from aspen.base.limits import RAFT_COMMIT_NOTICE_BYPASS_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Message, MessageType
+
+# The leader delays a message that only announces a new commit index by this long. If an append follows in the
+# meantime, the append carries the commit index and the message is saved.
+RAFT_COMMIT_NOTICE_MS: Final = 5
+# That delay doesn't apply to a follower that has forwarded a request within this time, because the follower's
+# client is probably waiting for the commit.
+RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
+
 
 _FORWARDED_REQUESTS: Final = (MessageType.PROP, MessageType.READ_INDEX)
 

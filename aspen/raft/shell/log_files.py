@@ -48,6 +48,10 @@ from aspen.errors import StorageError, StorageFull, invariant
 from aspen.raft.core.messages import Entry, EntryKind, HardState
 from aspen.state.store.environment import DISK_FULL_ERRNOS, allocate, private_opener
 
+# A new segment file is started when the current one reaches this size.
+_RAFT_LOG_SEGMENT_BYTES: Final = 16 * 1_048_576
+
+
 _MAGIC: Final = b"ASPENLOG"
 _VERSION: Final = 1
 _SECTOR_BYTES: Final = 512
@@ -610,7 +614,7 @@ class LogFiles:
         newest = self._segments[-1]
         # Only whole segments can be deleted, so keep each segment to a fraction of the retention limits.
         max_entries = max(limits.RAFT_COMPACT_ENTRIES // 2, keep_entries // 8)
-        max_bytes = min(limits.RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4)
+        max_bytes = min(_RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4)
         if newest.last_index - newest.prev_index >= max_entries or newest.end_offset >= max_bytes:
             with suppress(StorageFull):  # The segment keeps growing until there is space for a new one.
                 self.start_segment(newest.last_index, self._term(newest.last_index), self.hard_state)

@@ -50,6 +50,12 @@ from aspen.state.store.environment import Store, open_environment, open_tables, 
 from aspen.state.store.integrity import Version
 
 log = structlog.get_logger("aspen.raft.snapshots")
+
+# An offer expires if the member takes no data from its open stream for this long.
+_SNAPSHOT_STREAM_IDLE_MS: Final = 60_000
+# The progress of a transfer is logged at this interval.
+_SNAPSHOT_PROGRESS_MS: Final = 2_000
+
 raft_log = structlog.get_logger("aspen.raft")
 
 
@@ -308,7 +314,7 @@ class SnapshotOffers:
             offer.is_requested = True
             log.info("snapshot_sending", to=node_id, chunk=fetch.position.sequence)
             try:
-                async with progress_timeout(stream.moved_bytes, limits.SNAPSHOT_STREAM_IDLE_MS):
+                async with progress_timeout(stream.moved_bytes, _SNAPSHOT_STREAM_IDLE_MS):
                     await self._send(fetch.offer_id, offer, fetch.position, stream)
             except TimeoutError:  # The member has stopped reading, for example because its disk has stalled.
                 is_resumed_elsewhere = offer.open_streams > 1
@@ -517,7 +523,7 @@ class SnapshotReceiver:
             if frame is None:
                 raise ConnectionError("the stream ended before the snapshot was complete")
             await _run_to_completion(asyncio.to_thread(_store_chunk, incoming, frame))
-            if time.monotonic() - logged_at >= limits.SNAPSHOT_PROGRESS_MS / 1000:
+            if time.monotonic() - logged_at >= _SNAPSHOT_PROGRESS_MS / 1000:
                 logged_at = time.monotonic()
                 percent = 100 * incoming.pairs // max(1, incoming.pairs_total)
                 log.info("snapshot_progress", percent=percent, pairs=incoming.pairs, of=incoming.pairs_total)

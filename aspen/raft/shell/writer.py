@@ -36,7 +36,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import structlog
 
 from aspen.base import limits
-from aspen.base.limits import TRACES_WAITING, WRITER_APPLY_MS, WRITER_YIELD_MS
+from aspen.base.limits import WRITER_YIELD_MS
 from aspen.base.ratelimit import keep_latest
 from aspen.base.telemetry.histogram import Histogram
 from aspen.base.telemetry.slow_log import SlowLog
@@ -56,6 +56,12 @@ from aspen.state.store.environment import Store, Txn, make_current, write_to
 from aspen.state.store.integrity import may_be_damage
 
 log = structlog.get_logger("aspen.raft")
+
+# The ID of a traced request can arrive before the Raft log entry that it belongs to. At most this many IDs
+# are buffered until their entries arrive.
+_TRACES_WAITING: Final = 1_024
+# Time budget for applying commands in one transaction. The remaining commands go into the next one.
+WRITER_APPLY_MS: Final = 500
 
 
 class StateMachine(Protocol):
@@ -579,7 +585,7 @@ class AppliedTraces:
     def record_marker(self, command: bytes) -> None:
         if (trace := decode_trace_marker(command)) is not None:
             # The traced entry may never arrive, so the map must be bounded.
-            keep_latest(self._request_ids, trace.entry_id, trace.request_id, TRACES_WAITING)
+            keep_latest(self._request_ids, trace.entry_id, trace.request_id, _TRACES_WAITING)
 
     def record_command(self, entry: Entry, entry_id: bytes, result: Any) -> None:
         if self._request_ids and entry_id in self._request_ids:

@@ -28,6 +28,9 @@ from aspen.state.ports import Proposer, propose_kv
 
 log = structlog.get_logger("aspen.checks")
 
+# The leader updates this many services concurrently.
+_CHECK_CONCURRENT_SERVICES: Final = 16
+
 
 class Plan(NamedTuple):
     """The writes that bring a service up to date. They may take several transactions, in this order."""
@@ -205,7 +208,7 @@ class DecisionTask:
                 await self._write(service, previous, revision, plan)
                 has_more |= len(plan.writes) > limits.KV_BATCH_KEYS
 
-        await self.writes.work_through(outdated, update, concurrency=limits.CHECK_CONCURRENT_SERVICES)
+        await self.writes.work_through(outdated, update, concurrency=_CHECK_CONCURRENT_SERVICES)
         return has_more
 
     async def _write(self, service: str, previous: Decision, revision: int, plan: Plan) -> None:

@@ -26,6 +26,13 @@ from aspen.services.checks.store import CheckStore
 
 log = structlog.get_logger("aspen.checks")
 
+# Probes that are due within the same period of this length start together.
+_CHECK_BATCH_MS: Final = 200
+# A voter without a route to an address looks up the routes to this many of the service's other addresses, to
+# find out whether it lacks the whole address family.
+_CHECK_ROUTE_LOOKUPS: Final = 4
+
+
 _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """These errors say that this node is short of resources, and nothing about the address."""
 _DENIALS: Final = frozenset({errno.EACCES, errno.EPERM})
@@ -167,7 +174,7 @@ class Prober:
         longest_backlog_s = len(self._running) / limits.CHECK_PROBES_PER_S
         start_s = min(max(now_s, self._next_start_s), now_s + longest_backlog_s)
         self._next_start_s = start_s + 1 / limits.CHECK_PROBES_PER_S
-        batch_s = limits.CHECK_BATCH_MS / 1_000
+        batch_s = _CHECK_BATCH_MS / 1_000
         return start_s - start_s % batch_s
 
     async def _repeat(self, running: _RunningProbe, due_s: float) -> None:
@@ -229,7 +236,7 @@ class Prober:
         # The backups come last, and are the most likely to be on another network.
         others = (other.probe.address for other in reversed(list(targets)))
         same_family = (other for other in others if address_family(other) == address_family(address))
-        return [address, *islice(same_family, limits.CHECK_ROUTE_LOOKUPS)]
+        return [address, *islice(same_family, _CHECK_ROUTE_LOOKUPS)]
 
 
 def _is_denied_here(target: Target) -> bool:

@@ -29,11 +29,14 @@ import struct
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from aspen.base import limits
 from aspen.base.limits import format
 from aspen.operations.kv_types import KvEntry
 from aspen.state.kv.commands import KvChange, KvRefused
 from aspen.state.store.environment import TableStore, Txn
+
+# The store remembers this many such gaps.
+ROLLBACKS_KEPT: Final = 64
+
 
 HEADER: Final = struct.Struct(">QQQQ")
 """The header that precedes a stored value: create revision, mod revision, version and lease."""
@@ -223,7 +226,7 @@ def skip_lost_revisions(txn: Txn, tables: Mapping[str, Any], index: int, start: 
     gap = Gap(revision, index, start, start)
     txn.put(_STATE_KEY, _STATE.pack(gap.next_revision, *other_fields), db=tables["machine"])
     stored_gaps = txn.get(_GAPS_KEY, db=tables["machine"]) or b""
-    keep_bytes = (limits.ROLLBACKS_KEPT - 1) * _GAP.size  # Leave room for the new gap.
+    keep_bytes = (ROLLBACKS_KEPT - 1) * _GAP.size  # Leave room for the new gap.
     recent_gaps = stored_gaps[-keep_bytes:]
     txn.put(_GAPS_KEY, recent_gaps + _GAP.pack(*gap), db=tables["machine"])
 

@@ -8,10 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
+from typing import Final
 
-from aspen.base.limits import DHT_CACHE_ENTRIES, DHT_CACHE_MAX_MS, DHT_CACHE_MIN_MS
+from aspen.base.limits import DHT_CACHE_ENTRIES
 from aspen.base.ratelimit import keep_latest
 from aspen.state.packets.table import LmdbPackets, answer_ttls
+
+# A packet, whether cached or stored, is looked up again after its lowest TTL, clamped to this range.
+DHT_CACHE_MIN_MS: Final = 30_000
+_DHT_CACHE_MAX_MS: Final = 3_600_000
+
 
 _MESSAGE_START = 72
 """The offset of the DNS message in a payload, after the signature and the timestamp."""
@@ -33,7 +39,7 @@ class Choice(Enum):
 def fresh_for_ms(message: bytes) -> int:
     """Return how long a packet is served before the DHT is asked for a newer one."""
     shortest_ttl_ms = 1_000 * min(answer_ttls(message), default=0)
-    return min(max(DHT_CACHE_MIN_MS, shortest_ttl_ms), DHT_CACHE_MAX_MS)
+    return min(max(DHT_CACHE_MIN_MS, shortest_ttl_ms), _DHT_CACHE_MAX_MS)
 
 
 class OverduePackets:
@@ -60,7 +66,7 @@ class OverduePackets:
         # A wait can exceed the maximum TTL only if the clock has gone backwards. Ignore the wait in that
         # case.
         wait_ms = self._next_ms.get(public_key, 0) - now_ms
-        if 0 < wait_ms <= DHT_CACHE_MAX_MS:
+        if 0 < wait_ms <= _DHT_CACHE_MAX_MS:
             return None
         stored = self._packets.get(public_key)
         if stored is None or stored.tombstone:

@@ -29,10 +29,16 @@ import blake3
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.base.limits import BACKUP_CHUNK_BYTES, BACKUP_HEADER_BYTES
+from aspen.base.limits import SNAPSHOT_FRAME_BYTES
 from aspen.errors import BackupError, StorageError
 from aspen.state.store.chunks import Chunk, decode_chunk, encode_chunk
 from aspen.state.store.environment import STATE_TABLES
+
+# Maximum size of the first and the last frame of a backup.
+_BACKUP_HEADER_BYTES: Final = 65_536
+# Maximum size of a chunk, both compressed and uncompressed.
+_BACKUP_CHUNK_BYTES: Final = SNAPSHOT_FRAME_BYTES
+
 
 MAGIC: Final = b"ASPENBAK"
 VERSION: Final = 1
@@ -217,7 +223,7 @@ class Decoder:
         if zlib.crc32(self._buffer[: _PREFIX.size]) != checksum:
             raise BackupError(f"the head of {self._describe_next_frame()} is damaged", self.offset)
         expected_number = 0 if self.header is None else self.chunks + 1
-        limit = BACKUP_CHUNK_BYTES if kind == _KIND_CHUNK else BACKUP_HEADER_BYTES
+        limit = _BACKUP_CHUNK_BYTES if kind == _KIND_CHUNK else _BACKUP_HEADER_BYTES
         is_header = kind == _KIND_HEADER
         expects_header = self.header is None
         if kind not in _KIND_NAMES or is_header != expects_header:
@@ -235,9 +241,9 @@ class Decoder:
     def _decode_chunk(self, body: bytes, name: str, start: int) -> Chunk:
         inflate = zlib.decompressobj()
         try:
-            data = inflate.decompress(body, BACKUP_CHUNK_BYTES)
+            data = inflate.decompress(body, _BACKUP_CHUNK_BYTES)
             if not inflate.eof:
-                raise BackupError(f"{name} is truncated or larger than {BACKUP_CHUNK_BYTES} bytes", start)
+                raise BackupError(f"{name} is truncated or larger than {_BACKUP_CHUNK_BYTES} bytes", start)
             chunk = decode_chunk(data)
         except (zlib.error, StorageError) as error:
             raise BackupError(f"{name}: {error}", start) from None

@@ -61,6 +61,16 @@ from aspen.state.store.schema import (
     read_schema,
 )
 
+# Maximum number of concurrent read transactions.
+LMDB_READERS: Final = 512
+# Size of LMDB's lock file. Its 192-byte header includes the first reader's slot. Further slots take 64 bytes.
+LMDB_READERS_BYTES: Final = (LMDB_READERS - 1) * 64 + 192
+# Maximum number of tables (named databases).
+_LMDB_TABLES: Final = 48
+# A disk with less free space than this counts as full.
+_STORE_MIN_FREE_BYTES: Final = 65_536
+
+
 Txn = Any
 """An `lmdb.Transaction`, or a `SummingTxn` for writing. py-lmdb ships no type information."""
 
@@ -417,13 +427,13 @@ def open_environment(path: Path, *, read_only: bool, map_bytes: int, sync: bool 
         if not read_only:
             make_private(path)
             with open(path / "lock.mdb", "ab", opener=private_opener) as lock_file:
-                allocate(lock_file.fileno(), limits.LMDB_READERS_BYTES)
+                allocate(lock_file.fileno(), LMDB_READERS_BYTES)
         is_new = data_file_size(path) == 0
         environment = lmdb.open(
             str(path),
             map_size=max(map_bytes, 2 * data_file_size(path)),
-            max_dbs=limits.LMDB_TABLES,
-            max_readers=limits.LMDB_READERS,
+            max_dbs=_LMDB_TABLES,
+            max_readers=LMDB_READERS,
             readonly=read_only,
             create=not read_only,
             mode=0o600,
@@ -491,7 +501,7 @@ def _has_free_space(path: Path) -> bool:
     probe = path / "room"
     try:
         with open(probe, "wb") as file:
-            allocate(file.fileno(), limits.STORE_MIN_FREE_BYTES)
+            allocate(file.fileno(), _STORE_MIN_FREE_BYTES)
     except OSError as error:
         return error.errno not in DISK_FULL_ERRNOS
     finally:

@@ -13,9 +13,12 @@ Lending takes longer than a plain read, so a store that many clients are reading
 from __future__ import annotations
 
 import threading
-from typing import Any
+from typing import Any, Final
 
-from aspen.base import limits
+# While nothing is written, each process keeps at most this many read transactions open for reuse.
+_LMDB_SPARE_READERS: Final = 4
+# A store isn't idle if it is read more often than this between two checks, which are about a second apart.
+LMDB_IDLE_READS: Final = 1_000
 
 
 class IdleReads:
@@ -45,7 +48,7 @@ class IdleReads:
 
     def take_back(self, txn: Any, version: int) -> None:
         with self._lock:
-            if self._is_idle and version == self._version and len(self._spares) < limits.LMDB_SPARE_READERS:
+            if self._is_idle and version == self._version and len(self._spares) < _LMDB_SPARE_READERS:
                 self._spares.append(txn)
             else:
                 txn.abort()
@@ -53,7 +56,7 @@ class IdleReads:
     def _check_idle(self) -> bool:
         """Return False, and abort the spare transactions, if there is a new version or much reading."""
         version = self._environment.info()["last_txnid"]
-        if version == self._version and self._reads_since_tick <= limits.LMDB_IDLE_READS:
+        if version == self._version and self._reads_since_tick <= LMDB_IDLE_READS:
             return True
         self._version = version
         while self._spares:

@@ -22,13 +22,18 @@ from typing import Any, Final
 import lmdb
 import structlog
 
-from aspen.base import limits
 from aspen.base.files import create_file, replace_file
 from aspen.errors import StorageError, StorageFull, StoreDamaged
 from aspen.state.store.pages import META_BYTES, MetaPage, parse_meta_page
 from aspen.state.store.scan import Damage, Scan
 
 log = structlog.get_logger("aspen.store")
+
+# Unexpected errors prompt a scan at most this often, because their cause may lie elsewhere.
+_STORE_SCAN_AFTER_ERROR_MS: Final = 300_000
+# Maximum number of attempts to begin a scan between two commits.
+_STORE_PIN_TRIES: Final = 1_000
+
 
 SUSPECT_FILE: Final = "suspect"
 
@@ -80,7 +85,7 @@ class Integrity:
         now_s = time.monotonic()
         if now_s >= self._ignore_errors_until_s and (errors := self._count_errors()) != self._known_errors:
             self._known_errors = errors
-            self._ignore_errors_until_s = now_s + limits.STORE_SCAN_AFTER_ERROR_MS / 1000
+            self._ignore_errors_until_s = now_s + _STORE_SCAN_AFTER_ERROR_MS / 1000
             self.request_scan()
         return self.damage is None and os.path.exists(self._folder / SUSPECT_FILE)
 
@@ -133,7 +138,7 @@ class DataFile:
         Commits overwrite the two meta pages in turn. If the transaction's page is the same before and after
         it begins, that page describes its version.
         """
-        for _ in range(limits.STORE_PIN_TRIES):
+        for _ in range(_STORE_PIN_TRIES):
             before = os.pread(self.file.fileno(), self.page_bytes + META_BYTES, 0)
             txn = environment.begin()
             offset = txn.id() % 2 * self.page_bytes

@@ -44,6 +44,10 @@ from aspen.state.store.environment import Store
 
 log = structlog.get_logger("aspen.store")
 
+# The preloaded store may use this share of the available memory.
+_STORE_PRELOAD_MEMORY_PERCENT: Final = 80
+
+
 _SEGMENT_BYTES: Final = limits.STORE_PRELOAD_SEGMENT_BYTES
 _MIB: Final = 1_048_576
 _MADV_POPULATE_READ: Final = 22
@@ -189,7 +193,7 @@ class Preloader:
         if not is_sweep and size == self.loaded_bytes:
             return self.problem
 
-        budget = self._available_bytes(self.locked_bytes) * limits.STORE_PRELOAD_MEMORY_PERCENT // 100
+        budget = self._available_bytes(self.locked_bytes) * _STORE_PRELOAD_MEMORY_PERCENT // 100
         if size > budget:
             self._leave_to_kernel(budget)
             return f"the store has {size // _MIB} MiB, but only {budget // _MIB} MiB of memory are available"

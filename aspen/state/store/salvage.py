@@ -40,6 +40,10 @@ from aspen.state.store.renewals.rows import JOURNAL_TABLE, META_EXTENT
 from aspen.state.store.scan import Damage, Scan
 from aspen.state.store.schema import META_SCHEMA, SCHEMA_WITH_RENEWALS
 
+# Salvaging a damaged store copies this many pages or large values in one transaction.
+_STORE_SALVAGE_COMMIT_PAGES: Final = 256
+
+
 _ESSENTIAL_TABLES: Final = frozenset({"machine", "settings", "zones", JOURNAL_TABLE})
 """The other tables can't be interpreted without these, which also say who may access the data."""
 _LMDB_FILES: Final = ("data.mdb", "lock.mdb", ROOT_FILE)
@@ -176,7 +180,7 @@ def _copy_rows(leaves: Iterable[Rows], environment: Any, table: Any) -> None:
     remaining = iter(leaves)
     for first in remaining:
         with write_to(environment) as txn:
-            for rows in chain([first], islice(remaining, limits.STORE_SALVAGE_COMMIT_PAGES - 1)):
+            for rows in chain([first], islice(remaining, _STORE_SALVAGE_COMMIT_PAGES - 1)):
                 for key, value in rows:
                     if 0 < len(key) <= limits.LMDB_KEY_BYTES:
                         txn.put(key, value, db=table)

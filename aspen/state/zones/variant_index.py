@@ -10,6 +10,7 @@ for it, so a zone that changes all the time is never indexed.
 from __future__ import annotations
 
 from bisect import bisect_left
+from typing import Final
 
 from aspen.base import limits
 from aspen.dns.dnssec.chains import next_in_chain
@@ -19,6 +20,11 @@ from aspen.dns.zones.zone import EncodedRRset
 from aspen.state.zones.content import name_key
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
+
+# The maximum size of such a variant, because the worker answers nothing while it reads the names.
+_DNS_INDEXED_VARIANT_RECORDS: Final = 10_000
+# The maximum size of all such variants together.
+_DNS_INDEXED_RECORDS: Final = 50_000
 
 
 class _Index:
@@ -70,9 +76,9 @@ class VariantIndexes:
             if index is not None:
                 self._records -= self._indexes.pop(key).records
             records = max(1, zone.stored_records)
-            if records > limits.DNS_INDEXED_VARIANT_RECORDS:
+            if records > _DNS_INDEXED_VARIANT_RECORDS:
                 return zone
-            if self._records + records > limits.DNS_INDEXED_RECORDS:
+            if self._records + records > _DNS_INDEXED_RECORDS:
                 self._indexes.clear()
                 self._records = 0
             index = _Index(edition, records)

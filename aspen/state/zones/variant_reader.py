@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from aspen.base import limits
 from aspen.dns.dnssec.chains import next_in_chain, read_link
 from aspen.dns.dnssec.nsec3 import hash_name
 from aspen.dns.dnssec.records import lists_rrsig
@@ -43,6 +42,14 @@ from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.tables import VariantInfo, ZoneDifference, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_journal import condense_differences
 
+# Whether a name exists in a view can depend on many hidden names below it. Each process remembers this many
+# results for which it had to skip at least `_VARIANT_LONG_SEARCH_NAMES` of them.
+_VARIANT_LONG_SEARCHES: Final = 4_096
+_VARIANT_LONG_SEARCH_NAMES: Final = 4
+# Each process keeps this many NSEC or NSEC3 records of variants decoded, for signed negative answers.
+_VARIANT_CACHED_NSECS: Final = 4_096
+
+
 _ID_BYTES: Final = len(content_prefix(0))
 _NO_CONTENT: Final = 0
 """No content has this ID, so it reads as empty."""
@@ -64,7 +71,7 @@ def in_view(zone: LmdbZone, view: str) -> LmdbZone:
     return VariantZone(zone, view) if view else zone
 
 
-@lru_cache(maxsize=limits.VARIANT_CACHED_NSECS)
+@lru_cache(maxsize=_VARIANT_CACHED_NSECS)
 def _next_key(chain_value: bytes, apex: bytes) -> bytes:
     """Return the key of the owner at which a stored link ends. Every negative answer needs this."""
     next_owner = next_in_chain(decode_node(chain_value), apex)
@@ -171,8 +178,8 @@ class VariantZone(LmdbZone):
                 break
             skipped += 1
         # A variant may hide thousands of names in a row, which no query should have to step over again.
-        if skipped >= limits.VARIANT_LONG_SEARCH_NAMES:
-            if len(_long_searches) >= limits.VARIANT_LONG_SEARCHES:
+        if skipped >= _VARIANT_LONG_SEARCH_NAMES:
+            if len(_long_searches) >= _VARIANT_LONG_SEARCHES:
                 _long_searches.clear()
             _long_searches[search] = result
         return result

@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
-from aspen.base.limits import DNS_REUSED_READERS
 from aspen.dns.answer.forward_rules import NO_RULES, RuleTable
 from aspen.dns.answer.views import NO_VIEWS, ViewNames, ViewTable
 from aspen.errors import invariant
@@ -22,6 +21,10 @@ from aspen.state.zones.tables import SERIALS_VERSION, ZONES_VERSION, ZoneTables
 from aspen.state.zones.variant_index import VariantIndexes
 from aspen.state.zones.variant_reader import VariantZone, first_variant
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
+
+# This many zones in one snapshot keep a cursor and the decoded records of their apex.
+_DNS_REUSED_READERS: Final = 128
+
 
 _PREFIX: Final = VIEW_DEFINITIONS.prefix.encode()
 _RULE_PREFIX: Final = FORWARD_RULES.prefix.encode()
@@ -157,7 +160,7 @@ class ClientZones:
             if zone is None or not self.has(apex):
                 return None
             self._source.reader_count += 1
-            zone.is_reused = self._source.reader_count <= DNS_REUSED_READERS
+            zone.is_reused = self._source.reader_count <= _DNS_REUSED_READERS
             zone = first_variant(zone, self._views or ())
             indexes = self._source.indexes
             if indexes is not None and isinstance(zone, VariantZone):

@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from aspen.base import limits
 from aspen.client import NodeClient
 from aspen.client.calls import build_path, build_query
 from aspen.client.zones import NodeZones
@@ -30,6 +29,9 @@ from aspen.zones.routes.source import ApplyContext, ZoneSource
 
 if TYPE_CHECKING:
     from aspen.client import responses
+
+# This many zones are read concurrently.
+_APPLY_CONCURRENT_READS: Final = 4
 
 
 class Cluster:
@@ -86,7 +88,7 @@ class Cluster:
 
         try:
             async with asyncio.TaskGroup() as workers:
-                for _ in range(limits.APPLY_CONCURRENT_READS):
+                for _ in range(_APPLY_CONCURRENT_READS):
                     workers.create_task(work())
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None

@@ -52,6 +52,10 @@ from aspen.tools.apply.kinds import KINDS, KindWithSecret
 from aspen.zones.secondary.admin import check_primaries
 from aspen.zones.signing.denial import parse_nsec3param
 
+# The maximum size of the TOML file.
+_APPLY_FILE_BYTES: Final = 16 << 20
+
+
 FILE_NAME: Final = "dns.toml"
 ZONES: Final = "zones"
 _INVISIBLE: Final = re.compile(r"[^\S \t]|[\u200b\ufeff]")
@@ -370,7 +374,7 @@ def _read_toml(directory: Path) -> tuple[str, dict[str, Any]]:
             f"{directory / FILE_NAME} links to a file that is hidden or outside {directory}"
         ) from None
     try:
-        text = decode_text(read_bounded(file, limits.APPLY_FILE_BYTES))
+        text = decode_text(read_bounded(file, _APPLY_FILE_BYTES))
         return text, tomllib.loads(text)
     except FileNotFoundError:
         raise ConfigError(f"there is no {file}: `aspen export {file.parent}` writes one") from None

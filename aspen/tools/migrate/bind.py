@@ -11,9 +11,10 @@ from collections import ChainMap
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from aspen.base.files import describe_os_error, read_bounded
-from aspen.base.limits import MIGRATE_READ_BYTES, MIGRATE_SERVER_ADDRESSES
+from aspen.base.limits import MIGRATE_READ_BYTES
 from aspen.dns.dnssec.keys import DNSKEY_ALGORITHM_OFFSET, key_tag
 from aspen.dns.dnssec.records import DNSKEY
 from aspen.errors import ConfigError, InputError, MasterFileError, NetworkError, ZoneError
@@ -44,6 +45,9 @@ from aspen.tools.migrate.core.zone_checks import check_zone
 from aspen.tools.migrate.key_files import read_key_directory, read_key_text
 from aspen.tools.migrate.remote import RemoteServer, find_addresses, parse_address
 from aspen.tools.migrate.root import OUR_ROOT, TOP, Root
+
+# To find the address at which BIND serves the most zones to its own machine, this many are evaluated.
+_MIGRATE_SERVER_ADDRESSES: Final = 8
 
 
 async def read_bind(
@@ -142,7 +146,7 @@ def _translate(bind: Installation, server: str | None, view: str | None) -> list
         "localnets": Addresses.parse_all(interfaces.networks),
     }
     if server is None:
-        candidates = candidate_addresses(configuration, interfaces.addresses)[:MIGRATE_SERVER_ADDRESSES]
+        candidates = candidate_addresses(configuration, interfaces.addresses)[:_MIGRATE_SERVER_ADDRESSES]
     else:
         candidates = [parse_address(server)]
     translations = []

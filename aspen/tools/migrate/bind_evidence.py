@@ -17,7 +17,7 @@ from pathlib import Path, PurePath
 from typing import Final
 
 from aspen.base.files import read_bounded
-from aspen.base.limits import MIGRATE_FILE_HEAD_BYTES, MIGRATE_QUERY_MS, ZONE_TTL_DEFAULT_S
+from aspen.base.limits import MIGRATE_QUERY_MS, ZONE_TTL_DEFAULT_S
 from aspen.dns.exchange import TcpSession
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.message import AXFR, RCODE_MASK, RCODE_OFFSET, SOA, Rcode, build_query, matches_query
@@ -31,6 +31,10 @@ from aspen.tools.migrate.core.findings import Consequence, Finding
 from aspen.tools.migrate.core.named_conf import Scope
 from aspen.tools.migrate.remote import RemoteServer
 from aspen.tools.migrate.root import Root
+
+# This much of a file is read to find a zone's serial or a process ID.
+_MIGRATE_FILE_HEAD_BYTES: Final = 65_536
+
 
 _DEFAULT_PID_FILE: Final = "/run/named/named.pid"
 _RELOAD: Final = "Run `rndc reload` first, or restart BIND if it can't rewrite its PID file"
@@ -73,7 +77,7 @@ def check_reloaded(bind: Installation, processes: Sequence[NamedProcess]) -> Non
         pid_file = bind.locate(
             PurePath(options.value("directory"), options.value("pid-file", _DEFAULT_PID_FILE))
         )
-        pid = read_bounded(pid_file, MIGRATE_FILE_HEAD_BYTES).decode(errors="replace").strip()
+        pid = read_bounded(pid_file, _MIGRATE_FILE_HEAD_BYTES).decode(errors="replace").strip()
         loaded = [bind.locate(path) for each in processes if each.pid == pid for path in each.configurations]
         if not any(file.exists() and file.samefile(bind.locate(bind.files[0])) for file in loaded):
             return
@@ -171,5 +175,5 @@ def _serial_in(file: Path, apex: bytes) -> int | None:
     reader = ZoneFileReader(apex, ZONE_TTL_DEFAULT_S, on_error=lambda _error: None)
     with file.open("rb") as stream:
         return find_serial(
-            apex, (entry.record for entry in reader.feed(stream.read(MIGRATE_FILE_HEAD_BYTES)))
+            apex, (entry.record for entry in reader.feed(stream.read(_MIGRATE_FILE_HEAD_BYTES)))
         )

@@ -18,10 +18,14 @@ from typing import Final
 
 from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import describe_os_error, read_bounded
-from aspen.base.limits import MIGRATE_INCLUDED_FILES, MIGRATE_NESTING_DEPTH, MIGRATE_READ_BYTES
+from aspen.base.limits import MIGRATE_NESTING_DEPTH, MIGRATE_READ_BYTES
 from aspen.base.text import printable
 from aspen.errors import ConfigError
 from aspen.tools.migrate.root import Root
+
+# BIND's configuration, or one of its zone files, may include this many files in all.
+_MIGRATE_INCLUDED_FILES: Final = 200_000
+
 
 _COMMENT: Final = rb"(?>(?:\#|//)[^\n]* | /\*.*?(?:\*/|\Z))"
 _STRING: Final = rb'(?:[^"\\]|\\.)*+'
@@ -86,8 +90,8 @@ class Stage:
         return stand_in
 
     def _name_stand_in(self, path: PurePath) -> Path:
-        if len(self._originals) >= MIGRATE_INCLUDED_FILES:
-            raise ConfigError(f"more than {MIGRATE_INCLUDED_FILES} files are included")
+        if len(self._originals) >= _MIGRATE_INCLUDED_FILES:
+            raise ConfigError(f"more than {_MIGRATE_INCLUDED_FILES} files are included")
         self._originals.append(path)
         return self._folder / str(len(self._originals) - 1)
 

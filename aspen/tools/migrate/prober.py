@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import Final
 
-from aspen.base.limits import MIGRATE_QUERY_MS, MIGRATE_UNANSWERED_PROBES
+from aspen.base.limits import MIGRATE_QUERY_MS
 from aspen.dns.exchange import Server, TcpSession, sign_request, udp_exchange, udp_socket
 from aspen.dns.wire.message import (
     FLAG_AA,
@@ -40,6 +40,10 @@ from aspen.tools.migrate.core.description import KeyDescription
 from aspen.tools.migrate.core.probes import Probe, Request
 from aspen.zones.secondary.transfer_client import build_transfer_query
 
+# After this many probes without a response, an address sends no more over that transport.
+_MIGRATE_UNANSWERED_PROBES: Final = 2
+
+
 _UPDATE_FLAGS: Final = 5 << 3  # The opcode UPDATE.
 _SERIAL_LEAD: Final = 1 << 30
 """How far the serial of an IXFR is ahead, which is half of what RFC 1982 can compare."""
@@ -57,7 +61,7 @@ class Prober:
     async def is_allowed(self, probe: Probe, apex: bytes, serial: int) -> bool | None:
         """Return None if there is no response, or if it doesn't tell."""
         uses_udp = probe.request is Request.UPDATE
-        if self._unanswered[probe.source, uses_udp] >= MIGRATE_UNANSWERED_PROBES:
+        if self._unanswered[probe.source, uses_udp] >= _MIGRATE_UNANSWERED_PROBES:
             return None
         try:
             key = self._keys[probe.key].to_key() if probe.key else None

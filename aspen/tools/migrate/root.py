@@ -13,7 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path, PurePath
 from typing import Final
 
-from aspen.base.limits import MIGRATE_SYMBOLIC_LINKS
+# A path in the old server's root may lead through this many symbolic links, as in Linux.
+_MIGRATE_SYMBOLIC_LINKS: Final = 40
+
 
 TOP: Final = Path("/")
 
@@ -44,7 +46,7 @@ class Root:
                 current = current if current == self.directory else current.parent
             elif (current / part).is_symlink():
                 links += 1
-                if links > MIGRATE_SYMBOLIC_LINKS:
+                if links > _MIGRATE_SYMBOLIC_LINKS:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
                 remaining[:0] = (current / part).readlink().parts
             else:

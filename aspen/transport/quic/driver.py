@@ -42,6 +42,12 @@ from aspen.identity import Address, Identity
 from aspen.transport.quic.internals import CONNECTION_ID_BYTES, VERSION, ExtendedQuicConnection, ResetTokens
 from aspen.transport.quic.udp import SocketAddress, normalize_sender, relay_url
 
+# Stateless resets are limited to this rate.
+_NET_RESETS_PER_S: Final = 100
+# At most this many datagrams are read in one event loop iteration.
+_NET_DATAGRAM_BATCH: Final = 64
+
+
 _DATAGRAM_MAX_BYTES: Final = 65_536
 _ANCILLARY_BYTES: Final = 2 * socket.CMSG_SPACE(20)  # IP_PKTINFO and IPV6_PKTINFO
 _INITIAL_MIN_BYTES: Final = 1200  # a client's first datagram is padded to this (RFC 9000 §14.1)
@@ -333,7 +339,7 @@ class Driver[C: Connection](ABC):
     # --- receiving --------------------------------------------------------------------------------
 
     def _read(self, sock: socket.socket) -> Iterator[Datagram]:
-        for _ in range(limits.NET_DATAGRAM_BATCH):
+        for _ in range(_NET_DATAGRAM_BATCH):
             try:
                 size, ancillary, _, sender = sock.recvmsg_into([self._buffer], _ANCILLARY_BYTES)
             except OSError:
@@ -443,7 +449,7 @@ class Driver[C: Connection](ABC):
             return connection
         if int(now) != self._reset_budget_second:
             self._reset_budget_second = int(now)
-            self._reset_budget = limits.NET_RESETS_PER_S
+            self._reset_budget = _NET_RESETS_PER_S
         # A reset must be shorter than the packet that triggered it. Otherwise two nodes could keep answering
         # each other's resets forever.
         size = min(len(data_untrusted) - 1, _RESET_MAX_BYTES)

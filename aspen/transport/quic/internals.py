@@ -31,6 +31,14 @@ from aspen.base import limits
 from aspen.identity import EndpointId, Identity
 from aspen.transport.quic.udp import SocketAddress
 
+# At most this many such datagrams wait for the congestion window. After that, the oldest is dropped.
+_NET_URGENT_FRAMES: Final = 64
+# After this many received packets, an acknowledgement is sent without delay.
+NET_ACK_EVERY: Final = 8
+# An acknowledgement is delayed by up to this long in the hope of piggybacking it on outgoing data.
+_NET_ACK_DELAY_MS: Final = 5
+
+
 VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
 # A peer may open `NET_STREAMS` streams. The QUIC limit adds one for the handshake stream, and doubles the
@@ -249,7 +257,7 @@ class ExtendedQuicConnection(QuicConnection):
 
     def send_datagram_frame(self, data: bytes) -> None:
         """Queue a DATAGRAM frame, which is sent before any stream data. aioquic's queue is unbounded."""
-        if len(self._datagrams_pending) >= limits.NET_URGENT_FRAMES:
+        if len(self._datagrams_pending) >= _NET_URGENT_FRAMES:
             self._datagrams_pending.popleft()
         super().send_datagram_frame(data)
 
@@ -313,12 +321,12 @@ class ExtendedQuicConnection(QuicConnection):
         can then be piggybacked on data. aioquic has no setting for the delay.
         """
         self._receive_window.widen(limits.NET_RECEIVE_WINDOW_BYTES)
-        self._ack_delay = limits.NET_ACK_DELAY_MS / 1000
+        self._ack_delay = _NET_ACK_DELAY_MS / 1000
 
     def pace_acknowledgements(self, now: float) -> None:
         """Count a received datagram, and acknowledge immediately after every `NET_ACK_EVERY` of them."""
         self._unacknowledged_datagrams += 1
-        if self._unacknowledged_datagrams >= limits.NET_ACK_EVERY:
+        if self._unacknowledged_datagrams >= NET_ACK_EVERY:
             self._unacknowledged_datagrams = 0
             space = self._spaces[Epoch.ONE_RTT]
             if space.ack_at is not None:

@@ -15,8 +15,11 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from aspen.base.dial_outcomes import Outcome
-from aspen.base.limits import NET_SOCKET_BUFFER_BYTES
 from aspen.identity import Address, EndpointId
+
+# Socket buffers of this size are requested. The kernel may grant less.
+_NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576
+
 
 SocketAddress = Any
 """An address in the `socket` module's format: (host, port) for IPv4, or a 4-tuple for IPv6."""
@@ -31,8 +34,8 @@ def open_udp(host: str, port: int) -> socket.socket:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         # A full buffer drops datagrams, which QUIC would mistake for congestion.
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, NET_SOCKET_BUFFER_BYTES)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, NET_SOCKET_BUFFER_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _NET_SOCKET_BUFFER_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _NET_SOCKET_BUFFER_BYTES)
         sock.bind(address)
     except OSError:
         sock.close()

@@ -14,12 +14,22 @@ from typing import Any, Final
 
 import structlog
 
-from aspen.base import limits
 from aspen.transport.tcp.poller import Poller
 from aspen.transport.tcp.proxies import HeaderReaders, Proxies
 from aspen.transport.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.tcp")
+
+# The listen backlog limits the connections that the kernel queues until they are accepted.
+_TCP_BACKLOG: Final = 4_096
+# At most this many connections are accepted in one event loop iteration.
+_TCP_ACCEPT_BATCH: Final = 128
+# TCP keepalive: the idle time before the first probe, the interval between probes, and the number of
+# unanswered probes that close the connection. iroh closes its idle connections before the first probe is due.
+_TCP_KEEPALIVE_IDLE_S: Final = 120
+_TCP_KEEPALIVE_INTERVAL_S: Final = 10
+_TCP_KEEPALIVE_PROBES: Final = 3
+
 
 _RETRY_S: Final = 0.5
 _DEVICE_NAME_BYTES: Final = 16
@@ -44,7 +54,7 @@ class Acceptor:
         self.listening_sockets.append(sock)
         sock.setblocking(False)
         _set_inherited_options(sock)
-        sock.listen(limits.TCP_BACKLOG)
+        sock.listen(_TCP_BACKLOG)
         if self._poller is None:
             self._poller = Poller()
             self._poller.acquire()
@@ -106,7 +116,7 @@ class Acceptor:
         transport.start(received)
 
     def _accept_batch(self, listener: socket.socket) -> None:
-        for _ in range(limits.TCP_ACCEPT_BATCH):
+        for _ in range(_TCP_ACCEPT_BATCH):
             if self._pause_reasons or not self.accept_one(listener):
                 return
 
@@ -169,6 +179,6 @@ def _set_inherited_options(server_socket: socket.socket) -> None:
     """
     server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     server_socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.TCP_KEEPALIVE_IDLE_S)
-    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.TCP_KEEPALIVE_INTERVAL_S)
-    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, limits.TCP_KEEPALIVE_PROBES)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _TCP_KEEPALIVE_IDLE_S)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _TCP_KEEPALIVE_INTERVAL_S)
+    server_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _TCP_KEEPALIVE_PROBES)

@@ -10,6 +10,10 @@ from aspen.base import limits
 from aspen.base.networks import NO_ADDRESS, Networks
 from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, rate_limit_key
 
+# This many addresses of health checkers are remembered, so that their handshakes can get priority.
+_HEALTH_CHECKERS: Final = 256
+
+
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
 _IPV4_MAPPED_PREFIX: Final = "::ffff:"
 """The prefix of an IPv4 client's address on an IPv6 socket (RFC 4291 §2.5.5.2)."""
@@ -37,7 +41,7 @@ class Clients:
         return rate_limit_key(host) if ":" in host else host
 
     def record_health_check(self, host: str) -> None:
-        keep_latest(self._health_checkers, host, None, limits.HEALTH_CHECKERS)
+        keep_latest(self._health_checkers, host, None, _HEALTH_CHECKERS)
 
     @property
     def health_checkers(self) -> list[str]:

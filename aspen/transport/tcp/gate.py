@@ -38,6 +38,12 @@ from aspen.transport.tcp.clients import Clients
 
 log = structlog.get_logger("aspen.tcp")
 
+# Once the queue is short again, this share of the other clients can connect. It doubles at every check.
+_TCP_GATE_FIRST_SHARE: Final = 1 / 32
+# The backlog of the second socket that health checkers get if the kernel forbids socket filters.
+_TCP_GATE_SIDE_BACKLOG: Final = 128
+
+
 _QUEUE_IS_FULL: Final = "the queue is full"
 _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
 """Extracts `tcpi_unacked` from `tcp_info`. For a listening socket, it counts the waiting connections."""
@@ -69,7 +75,7 @@ class Gate:
         self._has_filter = True
         self._side_door: socket.socket | None = None
         self._has_tried_side_door = False
-        self._next_share = limits.TCP_GATE_FIRST_SHARE
+        self._next_share = _TCP_GATE_FIRST_SHARE
 
     def on_enqueued(self) -> None:
         if self._queue_length() >= self._full_length:
@@ -99,7 +105,7 @@ class Gate:
             self._acceptor.resume(_QUEUE_IS_FULL)
         if length > self._full_length // 2:
             self._busy_at_s = time.monotonic()
-            self._next_share = limits.TCP_GATE_FIRST_SHARE
+            self._next_share = _TCP_GATE_FIRST_SHARE
         elif time.monotonic() - self._busy_at_s < limits.TCP_GATE_LINGER_MS / 1_000:
             self._open_further()  # Do so repeatedly, because a busier process may shut it again.
         else:
@@ -146,7 +152,7 @@ class Gate:
     def _open_side_door(self, listener: socket.socket) -> None:
         self._has_tried_side_door = True
         try:
-            self._side_door = open_sibling(listener, limits.TCP_GATE_SIDE_BACKLOG)
+            self._side_door = open_sibling(listener, _TCP_GATE_SIDE_BACKLOG)
             bpf.steer(listener, self._clients.likely_health_checkers())
         except OSError as error:
             log.warning("health_check_socket_unavailable", reason=str(error))
@@ -156,7 +162,7 @@ class Gate:
         for _ in range(max(1, self._room())):
             if not self._acceptor.accept_one(side_door):
                 return
-        if _backlog_length(side_door) >= limits.TCP_GATE_SIDE_BACKLOG:
+        if _backlog_length(side_door) >= _TCP_GATE_SIDE_BACKLOG:
             # The storm itself comes from a health checker, such as a proxy. All processes must share it.
             self._close_side_door()
 

@@ -12,7 +12,9 @@ import select
 from collections.abc import Callable
 from typing import Final
 
-from aspen.base import limits
+# At most this many connections of one listener are served in one event loop iteration.
+_TCP_POLL_BATCH: Final = 256
+
 
 READ: Final[int] = select.EPOLLIN
 WRITE: Final[int] = select.EPOLLOUT
@@ -51,7 +53,7 @@ class Poller:
             self._epoll.unregister(fd)
 
     def _dispatch(self) -> None:
-        for fd, events in self._epoll.poll(0, limits.TCP_POLL_BATCH):
+        for fd, events in self._epoll.poll(0, _TCP_POLL_BATCH):
             callback = self._callbacks.get(fd)  # An earlier callback may have closed this connection.
             if callback is not None:
                 ready_events = READ | WRITE if events & _BROKEN else events

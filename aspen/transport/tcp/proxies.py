@@ -14,7 +14,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any, Protocol, cast
+from typing import Any, Final, Protocol, cast
 
 import structlog
 
@@ -26,6 +26,9 @@ from aspen.transport.tcp.proxy_header import ProxyHeader, client_address, parse_
 from aspen.transport.tcp.transport import TcpTransport
 
 log = structlog.get_logger("aspen.tcp")
+
+# Each process logs at most one rejected header in this time.
+_PROXY_REJECTION_LOG_MS: Final = 60_000
 
 
 class AddressSet(Protocol):
@@ -40,7 +43,7 @@ class Proxies:
         self.networks = networks
         self.rejected = 0
         """The number of connections or datagrams that were dropped for lack of a valid header."""
-        self._log_limiter = RateLimiter(Rate(1_000 / limits.PROXY_REJECTION_LOG_MS, 1), peers=1)
+        self._log_limiter = RateLimiter(Rate(1_000 / _PROXY_REJECTION_LOG_MS, 1), peers=1)
 
     def reject(self, proxy: bytes, reason: str) -> None:
         """Count and log a missing or invalid header from a packed address."""

@@ -54,6 +54,15 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger("aspen.tls.acme")
 
+# The leader checks at this interval whether the certificate needs to be renewed.
+_ACME_CHECK_MS: Final = 5_000
+# The CA's renewal information (ARI, RFC 9773) is polled at this interval, unless the CA requests another
+# interval. A requested interval is clamped to the minimum and maximum.
+_ACME_SUGGESTION_S: Final = 21_600
+_ACME_SUGGESTION_MIN_S: Final = 60
+_ACME_SUGGESTION_MAX_S: Final = 86_400
+
+
 ChallengeFor = Callable[[str], str]
 """Returns the type of challenge that validates a name."""
 
@@ -334,7 +343,7 @@ class AcmeRenewalTask:
 
     name = "acme"
     has_long_runs = True
-    interval_ms = limits.ACME_CHECK_MS
+    interval_ms = _ACME_CHECK_MS
 
     _https: Callable[[], HttpsConfig]
     """Returns the current settings for the CA."""
@@ -452,10 +461,8 @@ class AcmeRenewalTask:
         if certificate.serial_number != self._suggestion.serial:
             self._suggestion = _RenewalSuggestion(certificate.serial_number)
         if now_s < bundle.not_after_s and self._suggestion.is_outdated(now_ms):
-            retry_after_s = await self._fetch_suggestion(certificate) or limits.ACME_SUGGESTION_S
-            retry_after_s = min(
-                max(retry_after_s, limits.ACME_SUGGESTION_MIN_S), limits.ACME_SUGGESTION_MAX_S
-            )
+            retry_after_s = await self._fetch_suggestion(certificate) or _ACME_SUGGESTION_S
+            retry_after_s = min(max(retry_after_s, _ACME_SUGGESTION_MIN_S), _ACME_SUGGESTION_MAX_S)
             self._suggestion.fetched_at_ms = now_ms
             self._suggestion.refresh_after_ms = retry_after_s * 1_000
         return now_s >= renew_at_s(bundle, self._suggestion.at_s)

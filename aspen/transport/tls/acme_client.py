@@ -29,10 +29,16 @@ from josepy.jwk import JWK
 
 from aspen import __version__
 from aspen.base.files import DECODE_ERRORS
-from aspen.base.limits import ACME_REASON_CHARS, ACME_REQUEST_MS, ACME_RETRY_AFTER_S
+from aspen.base.limits import ACME_REASON_CHARS
 from aspen.config import is_address
 from aspen.errors import CaUnavailable, CertificateError, RateLimited
 from aspen.transport.tls.certificates import general_name
+
+# The timeout for one request to the CA.
+_ACME_REQUEST_MS: Final = 10_000
+# A Retry-After header from the CA is capped at this value.
+_ACME_RETRY_AFTER_S: Final = 7 * 86_400
+
 
 _BINDING_REQUIRED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
 _RATE_LIMITED: Final = "urn:ietf:params:acme:error:rateLimited"
@@ -137,7 +143,7 @@ class AcmeClient:
                 alg=ES256,
                 verify_ssl=ca_file or True,  # type: ignore[arg-type]  # passed to requests
                 user_agent=f"aspen/{__version__}",
-                timeout=ACME_REQUEST_MS // 1_000,
+                timeout=_ACME_REQUEST_MS // 1_000,
             )
             self._network.session.hooks["response"].append(_check_response)
             self._directory = _decode(self._network.get(directory_url), _Directory)
@@ -293,7 +299,7 @@ def _retry_after_s(response: requests.Response) -> int:
         after_s = int(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - time.time()
     except ValueError, OverflowError:
         return 0
-    return int(min(max(after_s, 0), ACME_RETRY_AFTER_S))
+    return int(min(max(after_s, 0), _ACME_RETRY_AFTER_S))
 
 
 @contextmanager

@@ -12,13 +12,21 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from ipaddress import ip_address
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
 from aspen.base import limits
 
 log = structlog.get_logger("aspen.tls.acme")
+
+# A change in the addresses of the names ends the backoff. The interval between such early retries doubles
+# from ACME_RETRY_MIN_MS to this value.
+ACME_EARLY_RETRY_MAX_MS: Final = 3_600_000
+# While DNS suggests that an order can't succeed, each attempt is postponed for up to this long.
+ACME_POSTPONE_MS: Final = 3_600_000
+# An order waits this long for the resolver to forget that a newly delegated name didn't exist.
+ACME_CACHED_DENIAL_MS: Final = 90_000
 
 
 def delegation_records(zone: str, servers: Mapping[str, Iterable[str]]) -> list[str]:
@@ -138,7 +146,7 @@ class OrderGate:
         if self._postponed_at_s is None:
             self._postponed_at_s = time.monotonic()
         postponed_ms = (time.monotonic() - self._postponed_at_s) * 1_000
-        return not is_backing_off and postponed_ms >= limits.ACME_POSTPONE_MS
+        return not is_backing_off and postponed_ms >= ACME_POSTPONE_MS
 
     def _waits_for_caches(self, conditions: Conditions) -> bool:
         """Give a cached denial a moment to expire. If it lasts and the order fails, its end is a change."""
@@ -147,11 +155,11 @@ class OrderGate:
             return False
         if self._denied_at_s is None:
             self._denied_at_s = time.monotonic()
-        return (time.monotonic() - self._denied_at_s) * 1_000 < limits.ACME_CACHED_DENIAL_MS
+        return (time.monotonic() - self._denied_at_s) * 1_000 < ACME_CACHED_DENIAL_MS
 
     def record_attempt(self) -> None:
         if self._is_early:
             self._next_early_retry_s = time.monotonic() + self._early_interval_ms / 1_000
-            self._early_interval_ms = min(2 * self._early_interval_ms, limits.ACME_EARLY_RETRY_MAX_MS)
+            self._early_interval_ms = min(2 * self._early_interval_ms, ACME_EARLY_RETRY_MAX_MS)
         self._has_changed = False
         self._postponed_at_s = None

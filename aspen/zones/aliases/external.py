@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from typing import Final
 
 from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.client import DnsClient
 from aspen.zones.aliases.targets import Lookup, look_up
+
+# A lookup counts as failed from this long after it was due until it has an answer.
+_ALIAS_LOOKUP_LATE_MS: Final = 2_000
 
 
 @dataclass(slots=True)
@@ -76,7 +80,7 @@ class ExternalTargets:
         """Count a lookup that is late as failed, because the last result has expired."""
         waited_ms = self._now_ms - self._waiting_since_ms.setdefault(name, self._now_ms)
         last = self.results.get(name, Lookup({}))
-        if waited_ms >= limits.ALIAS_LOOKUP_LATE_MS and not last.error:
+        if waited_ms >= _ALIAS_LOOKUP_LATE_MS and not last.error:
             self._set_result(name, last._replace(error="the resolver's answer is overdue"))
 
     def _set_result(self, name: OutsideName, lookup: Lookup) -> None:

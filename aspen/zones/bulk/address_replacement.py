@@ -45,6 +45,10 @@ from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
 
+# The report lists this many records that mention the address but aren't changed.
+_REPLACE_ADDRESS_MENTIONS: Final = 100
+
+
 _TYPES_THAT_MENTION_ADDRESSES: Final = frozenset(map(type_number, ("TXT", "SPF", "HTTPS", "SVCB", "APL")))
 _ADDRESS_IN_TEXT: Final = re.compile(
     r'(?<![\d.])\d+\.\d+\.\d+\.\d+(?!\.?\d)|(?:(?<=ip6:)|(?<=[=,"\s]))[\da-f]*:[\da-f:.]+', re.IGNORECASE
@@ -338,7 +342,7 @@ class AddressReplacement:
                     yield rrtype, data
 
     def _add_mention(self, mention: AddressMention) -> None:
-        if len(self._report.mentions) < limits.REPLACE_ADDRESS_MENTIONS:
+        if len(self._report.mentions) < _REPLACE_ADDRESS_MENTIONS:
             self._report.mentions.append(mention)
         else:
             self._report.more_mentions = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 import msgspec
 
@@ -22,6 +23,9 @@ from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.editor import ZoneEditor
+
+# A search by network lists at most this many reverse zones.
+_REVERSE_ZONES_LISTED: Final = 1_000
 
 
 class ReverseZone(msgspec.Struct, frozen=True):
@@ -85,12 +89,9 @@ async def find_reverse_zones(
     ordered = sorted(found.items(), key=lambda item: (int(item[1].network_address), item[1].prefixlen))
     return ReverseZones(
         str(network),
-        tuple(
-            ReverseZone(name_to_text(apex), str(part))
-            for apex, part in ordered[: limits.REVERSE_ZONES_LISTED]
-        ),
+        tuple(ReverseZone(name_to_text(apex), str(part)) for apex, part in ordered[:_REVERSE_ZONES_LISTED]),
         tuple(ReverseZone(name, str(part)) for name, part in missing.items()),
-        more=len(ordered) > limits.REVERSE_ZONES_LISTED,
+        more=len(ordered) > _REVERSE_ZONES_LISTED,
     )
 
 

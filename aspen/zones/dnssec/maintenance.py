@@ -76,6 +76,16 @@ from aspen.zones.signing.stage import require_success
 
 log = structlog.get_logger("aspen.dnssec")
 
+# The time allowed for a change to reach every member of the cluster.
+_DNSSEC_PROPAGATION_S: Final = 3_600
+# At this interval, the leader checks for signatures that are due for renewal.
+_DNSSEC_RENEW_MS: Final = 600_000
+# One command renews the signatures of about this many names.
+_DNSSEC_RENEW_NAMES: Final = 100
+# At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
+_DNSSEC_REENCRYPT_MS: Final = 5_000
+
+
 _EARLIEST_RENEWAL_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S - limits.DNSSEC_REFRESH_S
 """The earliest time, in seconds after signing, at which a signature can be due for renewal."""
 
@@ -88,7 +98,7 @@ class KeyReencryption:
     """
 
     name: Final = "encryption of zone keys"
-    interval_ms: ClassVar[int] = limits.DNSSEC_REENCRYPT_MS
+    interval_ms: ClassVar[int] = _DNSSEC_REENCRYPT_MS
 
     def __init__(self, changes: ZoneCommitter) -> None:
         self._changes = changes
@@ -171,7 +181,7 @@ class SignatureRenewal:
 
         The first delay is short, because signatures may have expired while the cluster was down.
         """
-        return limits.DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_SCAN_MS
+        return _DNSSEC_RENEW_MS if self._has_run else limits.DNSSEC_FIRST_SCAN_MS
 
     def rescan(self) -> None:
         """Scan all zones in the next run, even those where nothing is expected to be due."""
@@ -226,7 +236,7 @@ class SignatureRenewal:
                 # Signatures that aren't renewed now determine when the next scan is needed.
                 remaining_s = [seconds for seconds in due_in_s if seconds >= limits.DNSSEC_RENEW_AHEAD_S]
                 next_due_in_s = min([next_due_in_s, *remaining_s])
-            if len(due) >= limits.DNSSEC_RENEW_NAMES:
+            if len(due) >= _DNSSEC_RENEW_NAMES:
                 renewed += await self._sign(apex, due)
                 self._require_renewed(apex, due, now_s)
                 due = []
@@ -540,7 +550,7 @@ class KeyRollovers:
                 serial = zone.serial
                 has_secondaries = bool(SecondaryAccess(self._zones).notify_targets(changed_apex))
         # Model replication within the cluster as one more version, with only a RETRY timer.
-        replication_timers = (0, limits.DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
+        replication_timers = (0, _DNSSEC_PROPAGATION_S, 0)  # REFRESH, RETRY, EXPIRE
         versions.append(_ZoneVersion(now_s, replication_timers, ttl_s))
         propagated_by_s = 0
         expires_s = 0

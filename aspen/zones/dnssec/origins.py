@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import ClassVar, Final
 
-from aspen.base import limits
 from aspen.dns.wire.name import name_to_text, relative_to
 from aspen.dns.zones.variants import dname_above
 from aspen.errors import CannotSign, InputError, ZoneError, with_advice
@@ -30,12 +29,15 @@ from aspen.zones.signing.delegation import (
 )
 from aspen.zones.signing.placement import delegates, parent_records
 
+# At this interval, it checks whether the members' origins have changed.
+_DNSSEC_ORIGINS_MS: Final = 1_000
+
 
 class OriginChains:
     """A periodic leader task. The node that changes the shared origins runs it too, to finish at once."""
 
     name: Final = "delegation of origins"
-    interval_ms: ClassVar[int] = limits.DNSSEC_ORIGINS_MS
+    interval_ms: ClassVar[int] = _DNSSEC_ORIGINS_MS
 
     def __init__(self, signers: Signers, rollovers: KeyRollovers) -> None:
         self._signers = signers

@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
+from typing import Final
 
 from aspen.base import limits
 from aspen.dns.client import DNS_PORT, REFUSED, PlainDns, parse_server
@@ -59,6 +60,9 @@ from aspen.zones.dnssec.server_answers import (
     records_at,
     zone_above,
 )
+
+# A question that any of a zone's nameservers can answer is sent to this many, chosen at random.
+_DNSSEC_SAMPLE_SERVERS: Final = 3
 
 
 class ServerChecker:
@@ -321,7 +325,7 @@ def _serials(reply: bytes, apex: bytes) -> list[int]:
 
 
 def _sample(nameservers: Nameservers) -> Nameservers:
-    count = min(len(nameservers), limits.DNSSEC_SAMPLE_SERVERS)
+    count = min(len(nameservers), _DNSSEC_SAMPLE_SERVERS)
     return dict(random.sample(list(nameservers.items()), count))
 
 

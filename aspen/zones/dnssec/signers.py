@@ -67,6 +67,10 @@ from aspen.zones.signing.whole_zone import PRESIGNED
 
 log = structlog.get_logger("aspen.dnssec")
 
+# The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
+_DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
+
+
 _RING_NAME: Final = "{}/{:010}"
 """The name of an origin's key ring, from the origin's name and the sequence number."""
 
@@ -386,7 +390,7 @@ class OriginSigner(Signer):
 
     async def longest_ttl(self, keys: ZoneKeys) -> int:
         # With online signing, new keys take effect immediately, so only caches need to expire.
-        return limits.DNSSEC_ONLINE_MAX_TTL_S
+        return _DNSSEC_ONLINE_MAX_TTL_S
 
     def _last_ring(self) -> tuple[int, ZoneKeys | None]:
         """Return the latest key ring's sequence number and keys, or `(0, None)` if there is no ring."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 from msgspec.structs import replace
 
-from aspen.base import limits
 from aspen.base.networks import NEGATION
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName, check_view_name
@@ -30,6 +29,9 @@ from aspen.zones.privacy import Layout, check_change
 from aspen.zones.variants.intermediaries import Intermediaries, intermediary_warnings
 
 log = structlog.get_logger("aspen.zones.views")
+
+# How often a node tries to store a change of views while other nodes keep changing them.
+_VIEW_CHANGE_ATTEMPTS: Final = 20
 
 
 Views = Mapping[str, ViewDefinition]
@@ -140,7 +142,7 @@ class ViewAdmin:
         If another node has changed any view in the meantime, `edit` is called again with the new ones.
         """
         async with self._lock:
-            for _ in range(limits.VIEW_CHANGE_ATTEMPTS):
+            for _ in range(_VIEW_CHANGE_ATTEMPTS):
                 await self._proposer.barrier(Consistency.CONSISTENT)
                 stored = self._settings.under(VIEW_DEFINITIONS.prefix)
                 before = VIEW_DEFINITIONS.decode_all(stored.items())

@@ -15,6 +15,11 @@ from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
 from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span, parse_variant_history_name
 from aspen.zones.draft.attributes import ZONE_ATTRIBUTES, orphaned_attributes
 
+# The leader enforces these limits at this interval.
+_HISTORY_CHECK_MS: Final = 60_000
+# Each check deletes at most this many attributes of zones that can no longer be restored.
+_HISTORY_ORPHANED_ATTRIBUTES: Final = 500
+
 
 class _Cutoffs(NamedTuple):
     entries_ms: int
@@ -39,7 +44,7 @@ class HistoryExpiry:
 
     name: Final = "history expiry"
     has_long_runs: Final = True
-    interval_ms: ClassVar[int] = limits.HISTORY_CHECK_MS
+    interval_ms: ClassVar[int] = _HISTORY_CHECK_MS
 
     def __init__(self, proposer: Proposer, store: TableStore, cutoff_ms: Cutoff) -> None:
         """`cutoff_ms(age_ms)` returns the timestamp before which an event is older than `age_ms`."""
@@ -63,7 +68,7 @@ class HistoryExpiry:
         self._backlog.keep_only(apexes)
         await self._backlog.work_through(apexes, lambda apex: self._trim(apex, plan))
         orphans = await asyncio.to_thread(orphaned_attributes, self._store)
-        for key in orphans[: limits.HISTORY_ORPHANED_ATTRIBUTES]:
+        for key in orphans[:_HISTORY_ORPHANED_ATTRIBUTES]:
             await self._proposer.propose(ZONE_ATTRIBUTES.delete(key))
         return False
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 import structlog
 
 from aspen.base.backlog import Backlog
-from aspen.base.limits import CATALOG_CHANGES, CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
+from aspen.base.limits import CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAULT_S
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
@@ -42,6 +42,10 @@ from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 
 log = structlog.get_logger("aspen.dns.catalog")
+
+# One command adds or removes at most this many member zones.
+_CATALOG_CHANGES: Final = 1_000
+
 
 _PLACEHOLDER_NAME: Final = "invalid."
 """The name in the catalog's NS and SOA records. A catalog zone is only transferred, never resolved."""
@@ -143,8 +147,8 @@ class CatalogTask:
         self._is_synced = not changes
         ready = [updates for owner, updates in changes.items() if self._backlog.may_attempt(owner)]
         if ready:
-            await self._write(catalog, ready[:CATALOG_CHANGES])
-        return len(ready) > CATALOG_CHANGES
+            await self._write(catalog, ready[:_CATALOG_CHANGES])
+        return len(ready) > _CATALOG_CHANGES
 
     async def _write(self, catalog: bytes, members: list[list[RecordUpdate]]) -> None:
         """Update entries in one command. If it is rejected, bisect to find those that are at fault."""

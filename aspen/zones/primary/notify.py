@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 import structlog
 
@@ -47,6 +48,9 @@ from aspen.zones.draft.submit import propose_zone
 from aspen.zones.primary.request import read_rcode
 
 log = structlog.get_logger("aspen.dns.notify")
+
+# Incoming NOTIFY messages for a zone within this time are recorded as one.
+_NOTIFY_RECORD_DELAY_MS: Final = 50
 
 
 @dataclass(eq=False)
@@ -255,7 +259,7 @@ class NotifyRecorder:
         elapsed_s = time.monotonic() - self._last_stored_at_s.get(apex, 0.0)
         remaining_ms = limits.NOTIFY_RECORD_INTERVAL_MS - 1_000 * elapsed_s
         try:
-            await asyncio.sleep(max(limits.NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
+            await asyncio.sleep(max(_NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
         finally:
             # From now on, a new NOTIFY may announce a later change, so it must cause another write.
             del self._pending[apex]

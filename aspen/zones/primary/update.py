@@ -82,6 +82,15 @@ from aspen.zones.privacy import check_update
 
 log = structlog.get_logger("aspen.dns.updates")
 
+# A refused record is truncated to this length in the response and in the log.
+_DNS_REFUSED_RECORD_CHARS: Final = 120
+# A node remembers this many updates, so that it doesn't apply a retransmission again.
+DNS_UPDATES_REMEMBERED: Final = 4_096
+# An unsigned update is remembered only briefly. It is identified only by its sender and content, so a
+# deliberate repetition would look like a retransmission.
+_DNS_UPDATES_UNSIGNED_MS: Final = 15_000
+
+
 _QUESTION_FIXED_BYTES: Final = 4
 _EDNS_VERSION_SHIFT: Final = 16
 """The position of the version byte in the TTL field of an OPT record (RFC 6891 §6.1.3)."""
@@ -275,7 +284,7 @@ class Updates:
             lifetime_ms = limits.DNS_UPDATES_REMEMBERED_MS  # For as long as the signature can be valid.
         elif request.transport is DnsTransport.UDP:
             sender = repr(request.client).encode()
-            lifetime_ms = limits.DNS_UPDATES_UNSIGNED_MS  # Short, because a client may repeat it on purpose.
+            lifetime_ms = _DNS_UPDATES_UNSIGNED_MS  # Short, because a client may repeat it on purpose.
         else:
             return await self._propose(request, sections, policy)
         digest = hashlib.sha256(sender + b"\0" + request.message).digest()
@@ -283,7 +292,7 @@ class Updates:
         # Evict the oldest entries while they are expired or the table is at its maximum size.
         while self._recent:
             oldest, (until_s, _) = next(iter(self._recent.items()))
-            if until_s > now_s and len(self._recent) < limits.DNS_UPDATES_REMEMBERED:
+            if until_s > now_s and len(self._recent) < DNS_UPDATES_REMEMBERED:
                 break
             del self._recent[oldest]
         recent = self._recent.get(digest)
@@ -406,8 +415,8 @@ def _check_added_records(update: ZoneUpdate, client: str) -> Outcome | None:
                 check_entry(record, update.apex, is_edit=True)
             except ZoneRuleError as error:
                 text = record_text(record)
-                if len(text) > limits.DNS_REFUSED_RECORD_CHARS:
-                    text = text[: limits.DNS_REFUSED_RECORD_CHARS] + "…"
+                if len(text) > _DNS_REFUSED_RECORD_CHARS:
+                    text = text[:_DNS_REFUSED_RECORD_CHARS] + "…"
                 log.info(
                     "update_record_refused",
                     zone=name_to_text(update.apex),

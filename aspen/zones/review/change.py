@@ -40,6 +40,10 @@ from aspen.zones.review.variants import (
     dependent_names,
 )
 
+# A change of a view lists this many findings of each rule, because it may affect all zones alike.
+_REVIEW_VIEW_FINDINGS: Final = 5
+
+
 PendingFindings = AbstractAsyncContextManager[list[ZoneFinding]]
 _Found = tuple[ZoneName, ZoneFinding]
 _RECORD_CHECKS: Final = (*RECORD_CHECKS, check_combined_records)
@@ -236,7 +240,7 @@ def as_view_warnings(findings: Iterable[ZoneFinding]) -> Iterator[str]:
     counts: Counter[str] = Counter()
     for finding in findings:
         counts[finding.rule] += 1
-        if counts[finding.rule] <= limits.REVIEW_VIEW_FINDINGS:
+        if counts[finding.rule] <= _REVIEW_VIEW_FINDINGS:
             yield finding.summary
-    if max(counts.values(), default=0) > limits.REVIEW_VIEW_FINDINGS:
+    if max(counts.values(), default=0) > _REVIEW_VIEW_FINDINGS:
         yield "there are more findings like these"

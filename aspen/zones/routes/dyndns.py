@@ -58,6 +58,10 @@ from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
 
+# The maximum size of the form in a POST request.
+_DYNDNS_BODY_BYTES: Final = 8_192
+
+
 UPDATE: Final = Operation(
     f"GET {DYNDNS_PATH}",
     "Set the addresses of names (dyndns2)",
@@ -82,7 +86,7 @@ UPDATE_BY_POST: Final = msgspec.structs.replace(
     UPDATE,
     route=f"POST {DYNDNS_PATH}",
     description="The same as GET, but the parameters may also be in the body.",
-    body=Body({"application/x-www-form-urlencoded": TEXT}, limits.DYNDNS_BODY_BYTES, required=False),
+    body=Body({"application/x-www-form-urlencoded": TEXT}, _DYNDNS_BODY_BYTES, required=False),
 )
 # The preferences that Dyn gives the MX records of the name itself and of `mx`.
 _OWN_MX_PREFERENCE: Final = (5).to_bytes(2, "big")

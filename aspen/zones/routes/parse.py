@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 
-from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text import lenient
 from aspen.dns.text.presentation import format_rdata
@@ -30,21 +29,28 @@ from aspen.http.server.routing import Call
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
 
-_Name = Annotated[str, msgspec.Meta(max_length=limits.PARSE_NAME_CHARS)]
+# One request to `/v1/parse` has at most this many records, and this many names that aren't saved yet.
+_PARSE_RECORDS: Final = 100
+# The maximum length of the name, the type and the data of each of those records.
+_PARSE_NAME_CHARS: Final = 1_024
+_PARSE_DATA_CHARS: Final = 262_144
+
+
+_Name = Annotated[str, msgspec.Meta(max_length=_PARSE_NAME_CHARS)]
 
 
 class TypedRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: _Name
     type: _Name
-    data: Annotated[str, msgspec.Meta(max_length=limits.PARSE_DATA_CHARS)]
+    data: Annotated[str, msgspec.Meta(max_length=_PARSE_DATA_CHARS)]
 
 
 class Typed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     zone: _Name
     """A domain name, a URL or a network. The zone doesn't have to exist."""
-    records: Annotated[tuple[TypedRecord, ...], msgspec.Meta(max_length=limits.PARSE_RECORDS)] = ()
+    records: Annotated[tuple[TypedRecord, ...], msgspec.Meta(max_length=_PARSE_RECORDS)] = ()
     """Records for the zone. If a network has several zones, they are read for the first."""
-    unsaved_names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=limits.PARSE_RECORDS)] = ()
+    unsaved_names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=_PARSE_RECORDS)] = ()
     """Absolute names that count as existing in the zone, in addition to its stored names."""
     view: _Name = ""
     """The view whose names count as existing, if the records are for a variant."""

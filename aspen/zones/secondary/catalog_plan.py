@@ -32,6 +32,10 @@ from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import CatalogMembership, ZoneInfo
 from aspen.zones.secondary.catalog_state import ConsumerConfig, MemberNote, MemberState, active_membership
 
+# If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
+_CATALOG_MASS_REMOVAL: Final = 5
+
+
 _SYNTHESIZED_LABELS: Final = frozenset({b"service", b"kv", b"_udp", b"ns1"})
 """The labels directly below a pkarr origin under which the cluster synthesizes names."""
 
@@ -65,7 +69,7 @@ class CatalogPlan:
     def is_mass_removal(self) -> bool:
         """True if the catalog has lost all of its zones, or many zones that are most of them."""
         count = len(self.removals)
-        return count == self.managed or (count >= limits.CATALOG_MASS_REMOVAL and 2 * count > self.managed)
+        return count == self.managed or (count >= _CATALOG_MASS_REMOVAL and 2 * count > self.managed)
 
     def hold_removals(self) -> None:
         for change in self.removals:

@@ -52,6 +52,12 @@ from aspen.transport.sockets import request_source
 from aspen.zones.primary.request import FLAGS_OFFSET, read_rcode
 from aspen.zones.secondary.transfer_reader import TransferReader
 
+# The size of the receive buffer for data that hasn't been parsed yet.
+_DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
+# The timeout for connecting to a primary.
+_DNS_TRANSFER_CONNECT_MS: Final = 5_000
+
+
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
 _OPT_WITH_EXPIRE: Final = opt_record(
@@ -178,9 +184,9 @@ class IncomingTransfer:
     async def _connect(self) -> TcpSession:
         primary = self._primary
         try:
-            async with asyncio.timeout(limits.DNS_TRANSFER_CONNECT_MS / 1_000):
+            async with asyncio.timeout(_DNS_TRANSFER_CONNECT_MS / 1_000):
                 server = (primary.host, primary.port)
-                return await TcpSession.open(server, self._source_address, limits.DNS_TRANSFER_BUFFER_BYTES)
+                return await TcpSession.open(server, self._source_address, _DNS_TRANSFER_BUFFER_BYTES)
         except TimeoutError:
             raise ZoneError.TransferFailed(
                 f"no server answers at {primary}: the connection timed out"

@@ -65,6 +65,11 @@ from aspen.zones.signing.variants import (
     layer_changes,
 )
 
+# Signing a whole zone takes this many names at a time, and looks for other work after this long.
+_DNSSEC_SIGN_NAMES: Final = 4
+_DNSSEC_SIGN_SLICE_MS: Final = 0.35
+
+
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 4
 _FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES
@@ -223,7 +228,7 @@ class SigningJob:
         earlier = list(self._uploads.values())
         if self.imported is not None:
             earlier.append(self.imported.content)
-        pace = Pace(slice_ms=limits.DNSSEC_SIGN_SLICE_MS)
+        pace = Pace(slice_ms=_DNSSEC_SIGN_SLICE_MS)
         chunk_type = dnssec_chunk_type(self.nsec3param)
         upload = Upload(self.proposer, self.apex, pace, chunk_records=_CHUNK_RECORDS, chunk_type=chunk_type)
         self._uploads[view] = upload
@@ -361,7 +366,7 @@ async def paced[T](results: Iterator[T], pace: Pace, keep_alive: Iterable[Upload
     """Iterate over a slow computation, regularly yielding to the event loop and keeping stages alive."""
     while True:
         with pace:
-            batch = list(islice(results, limits.DNSSEC_SIGN_NAMES))
+            batch = list(islice(results, _DNSSEC_SIGN_NAMES))
         await pace.throttle()
         for upload in keep_alive:
             await upload.keep_alive()

@@ -53,6 +53,10 @@ from aspen.zones.signing.job import Import
 from aspen.zones.signing.variants import SignedVariant, VariantDraft
 from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY, FullZoneSigner, with_zonemd_removed
 
+# Up to this many changes from different requests are batched into one command.
+_DNSSEC_BATCH_CHANGES: Final = 200
+
+
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=SIGNED,
@@ -332,7 +336,7 @@ def _pop_batch(queue: deque[_QueuedChange]) -> list[_QueuedChange]:
         next_owners = _batchable_owners(queue[0].command)
         size += len(queue[0].command.changes)
         is_same_type = type(queue[0].command) is type(first.command)
-        if not is_same_type or not next_owners or next_owners & owners or size > limits.DNSSEC_BATCH_CHANGES:
+        if not is_same_type or not next_owners or next_owners & owners or size > _DNSSEC_BATCH_CHANGES:
             break
         owners |= next_owners
         batch.append(queue.popleft())

@@ -5,9 +5,10 @@ import random
 import pytest
 
 from aspen.api import KvClient, WriteCommand
-from aspen.base.limits import LEASE_CHECK_MS, LEASE_READ_BATCH, LEASE_REQUEST_MS
+from aspen.base.limits import LEASE_CHECK_MS, LEASE_READ_BATCH
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import KeyValueStoreError
+from aspen.kv.lease_keeper import LEASE_REQUEST_MS
 from tests.support.tiers import seeds
 
 TTL_MS = 3_000

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from aspen.base.limits import PKARR_REFUSAL_WINDOW_S, PKARR_REFUSING_SECONDS
+from aspen.cluster.health.publishers import PKARR_REFUSAL_WINDOW_S, PKARR_REFUSING_SECONDS
 from tests.support.http.fixtures import nodes, start
 from tests.support.state.signed_packets import packet, somebody
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from aspen.base import limits
-from aspen.nameserver.queries.cluster import ClusterWatch, gather_top
+from aspen.nameserver.queries.cluster import QUERY_WATCH_UNREAD, ClusterWatch, gather_top
 from aspen.nameserver.queries.core.statistics import Statistics
 from aspen.nameserver.queries.core.summary import Batch, Entry, Reader, Selection, WatchFilter
 from aspen.nameserver.queries.core.text import ClientPrefixes
@@ -76,9 +76,9 @@ async def test_repeated_frames_neither_lose_nor_repeat_queries(pair):
 
 
 async def test_slow_reader_is_told_what_it_has_missed(pair):
-    await pair.deliver(batch(*range(limits.QUERY_WATCH_UNREAD - 1)), batch(1, 2, 3, skipped=5))
+    await pair.deliver(batch(*range(QUERY_WATCH_UNREAD - 1)), batch(1, 2, 3, skipped=5))
     event = await pair.reader.next_event()
-    assert (len(event.queries), event.skipped) == (limits.QUERY_WATCH_UNREAD, 7)
+    assert (len(event.queries), event.skipped) == (QUERY_WATCH_UNREAD, 7)
 
 
 async def test_gap_is_reported_even_if_the_member_is_already_back(pair):

@@ -3,10 +3,12 @@
 import pytest
 
 from aspen.base import limits
-from aspen.base.limits import BOOTSTRAP_CONTACTS, BOOTSTRAP_MAX_BALLOT, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
+from aspen.base.limits import BOOTSTRAP_CONTACTS, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
 from aspen.errors import InputError
 from aspen.peers.discovery.core import bootstrap
 from aspen.peers.discovery.core.bootstrap import (
+    BOOTSTRAP_FRAME_BYTES,
+    BOOTSTRAP_MAX_BALLOT,
     BootstrapCore,
     ClusterExists,
     InCluster,
@@ -254,7 +256,7 @@ def test_wiped_member_does_not_resume_its_membership():
         ),
         Propose(1, seats(*map(key_of, range(RAFT_MEMBERS + 1)))),
         Promise(0),
-        *(b"", b"\xc1", b"x" * (limits.BOOTSTRAP_FRAME_BYTES + 1), b"\x92\xa4here\x01"),
+        *(b"", b"\xc1", b"x" * (BOOTSTRAP_FRAME_BYTES + 1), b"\x92\xa4here\x01"),
         Withdraw(-1),
         *(InCluster(b"c" * length, seats(A)) for length in (15, 17)),
         InCluster(b"c" * 16, (MemberEntry(1, b""),)),

@@ -12,6 +12,10 @@ from aspen.base import limits
 from aspen.errors import GossipError
 from aspen.peers.discovery.core import gossip
 from aspen.peers.discovery.core.gossip import (
+    GOSSIP_AUTHOR_PER_MINUTE,
+    GOSSIP_INVALID_PER_MINUTE,
+    GOSSIP_MESSAGE_BYTES,
+    GOSSIP_TOTAL_PER_MINUTE,
     Disconnect,
     Gossip,
     Graft,
@@ -155,16 +159,16 @@ def test_unassigned_ids_are_accepted_and_replays_are_ignored(gossiper):
 
 
 def test_a_flooding_author_drains_its_own_budget_first(gossiper):
-    for count in range(3 * limits.GOSSIP_AUTHOR_PER_MINUTE):
+    for count in range(3 * GOSSIP_AUTHOR_PER_MINUTE):
         gossiper.receive_announcement(timestamp_us=NOW_US + count)
-    assert gossiper.core.refused == {"peer_rate": 2 * limits.GOSSIP_AUTHOR_PER_MINUTE}
+    assert gossiper.core.refused == {"peer_rate": 2 * GOSSIP_AUTHOR_PER_MINUTE}
     gossiper.receive_announcement(endpoint_id=endpoint_id_of(8), node_id=8)
     assert endpoint_id_of(8) in gossiper.core.known
 
 
 def test_global_rate_limit_applies_across_authors(gossiper):
     gossiper.receive_announcement()
-    for count in range(limits.GOSSIP_TOTAL_PER_MINUTE + 9):
+    for count in range(GOSSIP_TOTAL_PER_MINUTE + 9):
         gossiper.receive_announcement(endpoint_id=endpoint_id_of(100 + count), node_id=0)
     assert gossiper.core.refused == {"rate": 10}
     assert AUTHOR in gossiper.core.known
@@ -173,7 +177,7 @@ def test_global_rate_limit_applies_across_authors(gossiper):
 
 
 def test_peer_sending_invalid_messages_is_disconnected(gossiper):
-    for count in range(limits.GOSSIP_INVALID_PER_MINUTE + 1):
+    for count in range(GOSSIP_INVALID_PER_MINUTE + 1):
         assert SENDER in gossiper.core.peers
         replies = gossiper.receive_payload(b"not an announcement %d" % count)
     assert SENDER not in gossiper.core.peers
@@ -202,6 +206,6 @@ def test_messages_round_trip_and_garbage_is_rejected():
     peer = Peer(AUTHOR, (("node.example", 7_300), ("::1", 1)))
     for message in (Neighbour(peer, urgent=False), Gossip(b"i" * 16, b"payload"), Disconnect()):
         assert gossip.decode_message(gossip.encode_message(message)) == message
-    for data in (b"", b"\xc1", b"\x92\x10\x00", bytes(10), b"x" * (limits.GOSSIP_MESSAGE_BYTES + 1)):
+    for data in (b"", b"\xc1", b"\x92\x10\x00", bytes(10), b"x" * (GOSSIP_MESSAGE_BYTES + 1)):
         with pytest.raises(GossipError):
             gossip.decode_message(data)

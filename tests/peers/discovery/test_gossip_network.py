@@ -4,7 +4,8 @@ from statistics import mean
 
 import pytest
 
-from aspen.base.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_OFFER_MS, GOSSIP_PEERS, RAFT_MEMBERS
+from aspen.base.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_PEERS, RAFT_MEMBERS
+from aspen.peers.discovery.core.gossip import GOSSIP_OFFER_MS
 from tests.support.discovery.gossip_world import GossipSimulation
 
 SECOND = 1_000

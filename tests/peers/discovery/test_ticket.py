@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from aspen.base import limits
-from aspen.base.limits import RAFT_NODE_ID, TICKET_LIFETIME_MAX_S, TICKET_SKEW_S
+from aspen.base.limits import RAFT_NODE_ID, TICKET_LIFETIME_MAX_S
 from aspen.errors import InputError, TicketError
 from aspen.identity import Identity, verify
 from aspen.peers.discovery.core import join
 from aspen.peers.discovery.core.gossip import Peer
-from aspen.peers.discovery.core.join import JoinRequest, SignedTicket, Ticket, parse_ticket
+from aspen.peers.discovery.core.join import TICKET_SKEW_S, JoinRequest, SignedTicket, Ticket, parse_ticket
 
 ISSUER = Identity.from_seed(b"i" * 32)
 NOW_S = 1_700_000_000

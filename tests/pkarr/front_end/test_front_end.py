@@ -16,10 +16,11 @@ import dns.message
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.base.limits import FRONT_END_BUSY_CLIENTS, FRONT_END_BUSY_PROXY_PUTS, FRONT_END_HANDOVER_PUTS
 from aspen.config.sections import PkarrConfig
 from aspen.errors import ConfigError
+from aspen.http.server.connection import FRONT_END_HANDOVER_PUTS
 from aspen.nameserver.queries.core.summary import Row, Selection
+from aspen.pkarr.front_end.connection import FRONT_END_BUSY_CLIENTS, FRONT_END_BUSY_PROXY_PUTS
 from tests.support.http.front_end import (
     available_cores,
     dot_address,

@@ -4,9 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.base.limits import RAFT_COMMIT_NOTICE_BYPASS_MS, RAFT_COMMIT_NOTICE_MS
 from aspen.raft.core.messages import Entry, Message, MessageType
-from aspen.raft.shell.commit_notices import CommitNotices
+from aspen.raft.shell.commit_notices import RAFT_COMMIT_NOTICE_BYPASS_MS, RAFT_COMMIT_NOTICE_MS, CommitNotices
 
 
 class Leader:

@@ -8,14 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.base.limits import WRITER_APPLY_MS
 from aspen.raft.core.messages import Entry, HardState, Message, MessageType
 from aspen.raft.core.ports import AppendJob, ApplyJob, WriteJob, seal
 from aspen.raft.core.roster import Roster
 from aspen.raft.shell import log_files
 from aspen.raft.shell import writer as writer_module
 from aspen.raft.shell.storage import RaftStorage
-from aspen.raft.shell.writer import Retention, StoreWriter
+from aspen.raft.shell.writer import WRITER_APPLY_MS, Retention, StoreWriter
 from aspen.state.store.environment import Store
 from tests.support.state.stores import opened
 

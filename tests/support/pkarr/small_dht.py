@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock
 
-from aspen.base.limits import DHT_PUBLISH_PER_S
+from aspen.config.sections import DHT_PUBLISH_PER_S
 from aspen.identity import Identity
 from aspen.node.pkarr import ip_addresses_only
 from aspen.peers.discovery.sources import dht_host as dht_host

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from aspen.base.limits import ROLLBACK_GAP
+from aspen.cluster.numbering import ROLLBACK_GAP
 from aspen.kv.lease_expiry import LeaseClock
 from aspen.state.commands import encode_command
 from aspen.state.kv import reader, revisions

@@ -15,7 +15,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from aspen.base import limits
 from aspen.identity import Identity
 from aspen.transport.quic import internals as quic_internals
-from aspen.transport.quic.internals import ExtendedQuicConnection, ReceiveWindow, ResetTokens, configuration
+from aspen.transport.quic.internals import (
+    NET_ACK_EVERY,
+    ExtendedQuicConnection,
+    ReceiveWindow,
+    ResetTokens,
+    configuration,
+)
 
 ADDRESS = ("127.0.0.1", 7300)
 
@@ -200,13 +206,13 @@ def test_reset_stream_is_not_quiet_until_acknowledged(pair):
 
 def test_acknowledgements_are_batched(pair):
     pair.listener.mark_authenticated()
-    for number in range(limits.NET_ACK_EVERY):
+    for number in range(NET_ACK_EVERY):
         pair.dialler.send_stream_data(2, b"x")
         pair.now += 0.0001
         assert pair.deliver(pair.dialler, pair.listener) == 1
         pair.listener.pace_acknowledgements(pair.now)
         space = pair.listener._spaces[Epoch.ONE_RTT]
-        assert (space.ack_at == pair.now) == (number == limits.NET_ACK_EVERY - 1)
+        assert (space.ack_at == pair.now) == (number == NET_ACK_EVERY - 1)
     assert pair.deliver(pair.listener, pair.dialler) == 1
     assert pair.dialler.unacknowledged_bytes(2) == 0
 

@@ -10,17 +10,15 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.base.limits import (
-    ACME_CACHED_DENIAL_MS,
-    ACME_EARLY_RETRY_MAX_MS,
-    ACME_POSTPONE_MS,
-    ACME_RESUMPTIONS,
-    ACME_RETRY_MAX_MS,
-    ACME_RETRY_MIN_MS,
-)
+from aspen.base.limits import ACME_RESUMPTIONS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
+from aspen.transport.tls.order_conditions import (
+    ACME_CACHED_DENIAL_MS,
+    ACME_EARLY_RETRY_MAX_MS,
+    ACME_POSTPONE_MS,
+)
 from tests.support.tls.acme_cluster import (
     ACCOUNT,
     CERTIFICATE,

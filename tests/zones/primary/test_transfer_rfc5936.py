@@ -18,8 +18,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aspen.api import RecordChange
-from aspen.base.limits import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS, DNS_TRANSFERS
+from aspen.base.limits import DNS_TRANSFERS
 from aspen.config import HttpsConfig
+from aspen.dns.answer.transfer import DNS_TRANSFER_MESSAGE_BYTES, DNS_TRANSFER_RECORDS
 from aspen.errors import NoLeader
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneEdit
 from tests.support.dns.encrypted import SECONDS, ca_file, client_context, run

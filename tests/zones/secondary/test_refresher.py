@@ -12,9 +12,10 @@ import pytest
 from dns.edns import GenericOption
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
 
-from aspen.base.limits import ZONE_REFRESH_LATE_MS, ZONE_REFRESH_START_SLOTS
+from aspen.base.limits import ZONE_REFRESH_START_SLOTS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
+from aspen.node.zones import ZONE_REFRESH_LATE_MS
 from aspen.state.commands import ClockRewind
 from aspen.state.zones.commands import (
     ZoneChunk,

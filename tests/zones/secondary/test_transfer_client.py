@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from aspen.api import RecordChange
-from aspen.base.limits import DNS_TRANSFER_IDLE_MS, TSIG_UNSIGNED
+from aspen.base.limits import DNS_TRANSFER_IDLE_MS
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.wire.tsig import TsigSigner, read_tsig, strip_tsig
+from aspen.dns.wire.tsig import TSIG_UNSIGNED, TsigSigner, read_tsig, strip_tsig
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ZoneError
 from tests.support.dns.scripted_primary import KEY, SOA, ZONE, answer_with, records_of, scripted

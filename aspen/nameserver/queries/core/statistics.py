@@ -29,6 +29,14 @@ from aspen.nameserver.queries.core.summary import Point, Ranking, Row, Scope, Se
 from aspen.nameserver.queries.core.table import Contents, Table
 from aspen.nameserver.queries.core.text import ClientPrefixes, rcode_name
 
+# The room for each of a bucket's other tables that are kept by zone, such as that of the clients.
+_QUERY_TABLE_BYTES: Final = 96 * 1_024
+# The room for the types, and for the response codes, of the node as a whole.
+_QUERY_NODE_TABLE_BYTES: Final = 8 * 1_024
+# The room in each time bucket for the names that are asked with another type than A, and the same again for
+# the clients of failing names.
+_QUERY_NAME_DETAILS_BYTES: Final = 32 * 1_024
+
 
 class _Layout(NamedTuple):
     window_s: int
@@ -67,10 +75,10 @@ def _encode_scope(scope: Scope) -> bytes:
 
 def _capacity_bytes(table: int) -> int:
     if table in (_NODE_TYPES, _NODE_STEPS):
-        return limits.QUERY_NODE_TABLE_BYTES
+        return _QUERY_NODE_TABLE_BYTES
     if table in (_NAME_TYPES, _ASKERS):
-        return limits.QUERY_NAME_DETAILS_BYTES
-    return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else limits.QUERY_TABLE_BYTES
+        return _QUERY_NAME_DETAILS_BYTES
+    return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else _QUERY_TABLE_BYTES
 
 
 class _PackedBucket(NamedTuple):

@@ -36,8 +36,14 @@ from aspen.identity import EndpointId
 from aspen.peers.discovery.core.gossip import KEY_BYTES, Key, Peer
 from aspen.peers.discovery.core.join import CLUSTER_ID_BYTES
 
+# The highest ballot number.
+BOOTSTRAP_MAX_BALLOT: Final = 2**63 - 1
+# The maximum size of a bootstrap message.
+BOOTSTRAP_FRAME_BYTES: Final = 65_536
+
+
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
-Ballot = Annotated[int, msgspec.Meta(ge=1, le=limits.BOOTSTRAP_MAX_BALLOT)]
+Ballot = Annotated[int, msgspec.Meta(ge=1, le=BOOTSTRAP_MAX_BALLOT)]
 """The sequence number of a proposal. Each proposer numbers its own proposals."""
 ClusterId = Annotated[bytes, msgspec.Meta(min_length=CLUSTER_ID_BYTES, max_length=CLUSTER_ID_BYTES)]
 
@@ -96,11 +102,11 @@ BootstrapMessage = Presence | Propose | Promise | Withdraw | InCluster
 class BootstrapRecord(msgspec.Struct, frozen=True):
     """The bootstrap state that must survive a restart."""
 
-    ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
+    ballot: Annotated[int, msgspec.Meta(ge=0, le=BOOTSTRAP_MAX_BALLOT)] = 0
     """The ballot of this node's most recent proposal."""
     promised_to: Annotated[EndpointId, msgspec.Meta(max_length=KEY_BYTES)] = b""
     """The proposer that holds this node's promise, or empty if there is none."""
-    promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=limits.BOOTSTRAP_MAX_BALLOT)] = 0
+    promised_ballot: Annotated[int, msgspec.Meta(ge=0, le=BOOTSTRAP_MAX_BALLOT)] = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,9 +141,9 @@ def encode(message: BootstrapMessage) -> bytes:
 
 def decode(frame_untrusted: bytes) -> BootstrapMessage:
     """Parse a bootstrap message. Raises `InputError` if it is invalid."""
-    if len(frame_untrusted) > limits.BOOTSTRAP_FRAME_BYTES:
+    if len(frame_untrusted) > BOOTSTRAP_FRAME_BYTES:
         raise InputError(
-            f"a message of {len(frame_untrusted)} bytes exceeds the limit of {limits.BOOTSTRAP_FRAME_BYTES}"
+            f"a message of {len(frame_untrusted)} bytes exceeds the limit of {BOOTSTRAP_FRAME_BYTES}"
         )
     try:
         return _DECODER.decode(frame_untrusted)

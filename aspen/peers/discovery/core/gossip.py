@@ -47,6 +47,31 @@ from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.errors import GossipError
 from aspen.identity import EndpointId
 
+# A node accepts at most this many announcements per minute from one author, and from all authors together.
+GOSSIP_AUTHOR_PER_MINUTE: Final = 12
+GOSSIP_TOTAL_PER_MINUTE: Final = limits.GOSSIP_PEERS * GOSSIP_AUTHOR_PER_MINUTE
+# A peer that sends more invalid announcements per minute than this is disconnected.
+GOSSIP_INVALID_PER_MINUTE: Final = 12
+# Announcements from at most this many nodes are remembered.
+_GOSSIP_KNOWN_PEERS: Final = 4_096
+# Once per interval, a node invites a few discovered nodes to become its peers. These are the interval and the
+# maximum number of invitations each time.
+_GOSSIP_INVITE_INTERVAL_MS: Final = 1_000
+_GOSSIP_INVITES_PER_ROUND: Final = 4
+# A node that already has peers waits this long before it invites the same contact again.
+_GOSSIP_REINVITE_MS: Final = 15_000
+# At this interval, a node sends its peers the IDs of recent announcements.
+GOSSIP_OFFER_MS: Final = 4_000
+# This many message IDs are remembered in order to detect duplicates.
+_GOSSIP_SEEN_MESSAGES: Final = 4_096
+# At most this many outgoing messages are queued. Beyond that, the oldest are dropped.
+_GOSSIP_OUTBOX: Final = 4_096
+# The maximum sizes of an announcement and of a whole gossip message.
+_GOSSIP_ANNOUNCEMENT_BYTES: Final = 4_096
+GOSSIP_MESSAGE_BYTES: Final = 16_384
+assert 2 * GOSSIP_TOTAL_PER_MINUTE < _GOSSIP_KNOWN_PEERS  # A flood of new authors must not evict a member.
+
+
 KEY_BYTES: Final = 32
 MESSAGE_ID_BYTES: Final = 16
 
@@ -81,7 +106,7 @@ class Gossip(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """Carries one signed announcement."""
 
     message_id: MessageId
-    payload: Annotated[bytes, msgspec.Meta(max_length=limits.GOSSIP_ANNOUNCEMENT_BYTES)]
+    payload: Annotated[bytes, msgspec.Meta(max_length=_GOSSIP_ANNOUNCEMENT_BYTES)]
 
 
 class IHave(msgspec.Struct, frozen=True, array_like=True, tag=17):
@@ -114,7 +139,7 @@ def encode_message(message: GossipMessage) -> bytes:
 
 def decode_message(data_untrusted: bytes) -> GossipMessage:
     """Parse a gossip message. Raises `GossipError` if it is invalid."""
-    if len(data_untrusted) > limits.GOSSIP_MESSAGE_BYTES:
+    if len(data_untrusted) > GOSSIP_MESSAGE_BYTES:
         raise GossipError("size", f"a gossip message of {len(data_untrusted)} bytes is too large")
     try:
         return _DECODER.decode(data_untrusted)
@@ -173,7 +198,7 @@ class UnverifiedAnnouncement:
 
     def __init__(self, payload_untrusted: bytes) -> None:
         """Parse a signed announcement. Raises `GossipError` with the code `malformed`."""
-        if len(payload_untrusted) > limits.GOSSIP_ANNOUNCEMENT_BYTES:
+        if len(payload_untrusted) > _GOSSIP_ANNOUNCEMENT_BYTES:
             raise GossipError("malformed", f"an announcement of {len(payload_untrusted)} bytes is too large")
         try:
             self._signed = _SIGNED_DECODER.decode(payload_untrusted)
@@ -199,7 +224,7 @@ class UnverifiedAnnouncement:
 TOPIC_CONTEXT: Final = "aspen 2026 gossip topic v1"
 """The key derivation context for deriving the topic from the cluster secret."""
 _MINUTE_MS: Final = 60_000
-_MIN_INTERVAL_MS: Final = _MINUTE_MS // limits.GOSSIP_AUTHOR_PER_MINUTE
+_MIN_INTERVAL_MS: Final = _MINUTE_MS // GOSSIP_AUTHOR_PER_MINUTE
 """The minimum interval between announcements, which keeps a node within its peers' rate limit."""
 
 
@@ -314,13 +339,11 @@ class GossipCore:
         """Each author's latest timestamp. Entries outlive those in `known`, in order to block replays."""
         self._invited_at_ms: dict[EndpointId, int] = {}
         """When each contact was last invited to become a peer."""
-        self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=limits.GOSSIP_OUTBOX)
+        self._outbox: deque[tuple[EndpointId, GossipMessage]] = deque(maxlen=_GOSSIP_OUTBOX)
         self._events: list[Event] = []
-        self._author_limiter = RateLimiter(
-            per_minute(limits.GOSSIP_AUTHOR_PER_MINUTE), limits.GOSSIP_KNOWN_PEERS
-        )
-        self._global_limiter = RateLimiter(per_minute(limits.GOSSIP_TOTAL_PER_MINUTE))
-        self._invalid_limiter = RateLimiter(per_minute(limits.GOSSIP_INVALID_PER_MINUTE))
+        self._author_limiter = RateLimiter(per_minute(GOSSIP_AUTHOR_PER_MINUTE), _GOSSIP_KNOWN_PEERS)
+        self._global_limiter = RateLimiter(per_minute(GOSSIP_TOTAL_PER_MINUTE))
+        self._invalid_limiter = RateLimiter(per_minute(GOSSIP_INVALID_PER_MINUTE))
         self._next_invite_ms = 0
         self._next_ihave_ms = 0
         self._next_announcement_ms = 0
@@ -372,12 +395,12 @@ class GossipCore:
             if now_ms - last_ms <= limits.GOSSIP_PEER_TIMEOUT_MS
         }
         if now_ms >= self._next_invite_ms:
-            self._next_invite_ms = now_ms + limits.GOSSIP_INVITE_INTERVAL_MS
+            self._next_invite_ms = now_ms + _GOSSIP_INVITE_INTERVAL_MS
             self._invite_contacts()
         if now_ms >= self._next_announcement_ms:
             self._announce()
         if now_ms >= self._next_ihave_ms:
-            self._next_ihave_ms = now_ms + limits.GOSSIP_OFFER_MS
+            self._next_ihave_ms = now_ms + GOSSIP_OFFER_MS
             self._broadcast(IHave(tuple(self._recent_payloads())))
         since_ms = now_ms - limits.GOSSIP_NODE_TTL_MS
         self.known = {author: node for author, node in self.known.items() if node.at_ms >= since_ms}
@@ -402,16 +425,16 @@ class GossipCore:
 
     def _invite_contacts(self) -> None:
         """Invite a few contacts to become peers, starting with those that were invited least recently."""
-        retry_ms = limits.GOSSIP_REINVITE_MS if self.peers else limits.GOSSIP_INVITE_INTERVAL_MS
+        retry_ms = _GOSSIP_REINVITE_MS if self.peers else _GOSSIP_INVITE_INTERVAL_MS
         contacts = set(self._ports.contacts()) - self.peers.keys() - {self._ports.own_id}
-        never_ms = -limits.GOSSIP_REINVITE_MS  # This makes a contact that was never invited due immediately.
+        never_ms = -_GOSSIP_REINVITE_MS  # This makes a contact that was never invited due immediately.
         self._invited_at_ms = {contact: self._invited_at_ms.get(contact, never_ms) for contact in contacts}
         due = [
             (at_ms, contact)
             for contact, at_ms in self._invited_at_ms.items()
             if self._now_ms - at_ms >= retry_ms
         ]
-        count = min(limits.GOSSIP_INVITES_PER_ROUND, limits.GOSSIP_PEERS - len(self.peers))
+        count = min(_GOSSIP_INVITES_PER_ROUND, limits.GOSSIP_PEERS - len(self.peers))
         for _, endpoint_id in sorted(due)[:count]:
             self._invited_at_ms[endpoint_id] = self._now_ms
             own_peer = Peer(self._ports.own_id, self._ports.describe().addresses)
@@ -476,7 +499,7 @@ class GossipCore:
         return {message_id(payload): payload for payload in payloads[-limits.GOSSIP_IDS :] if payload}
 
     def _mark_seen(self, identifier: bytes) -> None:
-        keep_latest(self._seen_ids, identifier, None, limits.GOSSIP_SEEN_MESSAGES)
+        keep_latest(self._seen_ids, identifier, None, _GOSSIP_SEEN_MESSAGES)
 
     def _handle_announcement(self, sender: EndpointId, payload: bytes) -> None:
         """Accept or reject an announcement, unless it has been processed before."""
@@ -495,7 +518,7 @@ class GossipCore:
                 self._disconnect(sender)
             return
         known = KnownNode(announcement, self._now_ms, payload)
-        keep_latest(self.known, announcement.endpoint_id, known, limits.GOSSIP_KNOWN_PEERS)
+        keep_latest(self.known, announcement.endpoint_id, known, _GOSSIP_KNOWN_PEERS)
         self._events.append(AnnouncementReceived(announcement))
         ours = self._ports.topology()
         their_version = announcement.topology_version
@@ -523,7 +546,7 @@ class GossipCore:
         if claim.node_id and self._ports.member_key(claim.node_id) not in (None, endpoint_id):
             raise GossipError("node_id", f"node ID {claim.node_id} belongs to another key")
         self._verify(unverified)
-        keep_latest(self._latest_timestamps_us, endpoint_id, claim.timestamp_us, limits.GOSSIP_KNOWN_PEERS)
+        keep_latest(self._latest_timestamps_us, endpoint_id, claim.timestamp_us, _GOSSIP_KNOWN_PEERS)
         return claim
 
     @property

@@ -49,6 +49,10 @@ from aspen.errors import InputError, TicketError
 from aspen.identity import Address
 from aspen.peers.discovery.core.gossip import KEY_BYTES, SIGNATURE_BYTES, Addresses, Peer, Sign, Verify
 
+# This much clock skew is tolerated when a ticket's validity period is checked.
+TICKET_SKEW_S: Final = 300
+
+
 PREFIX: Final = "aspen"
 SIGNED_PREFIX: Final = "aspensigned"
 SETUP_PREFIX: Final = "aspensetup"
@@ -157,9 +161,9 @@ class SignedTicket:
             raise TicketError("forged", "the ticket's signature is invalid")
         if self.expires_at_s - self.issued_at_s > limits.TICKET_LIFETIME_MAX_S:
             raise TicketError("forged", "the ticket's lifetime exceeds the maximum")
-        if (expired_for_s := now_s - self.expires_at_s) > limits.TICKET_SKEW_S:
+        if (expired_for_s := now_s - self.expires_at_s) > TICKET_SKEW_S:
             raise TicketError("expired", f"the ticket expired {expired_for_s} s ago; request a new one")
-        if (ahead_s := self.issued_at_s - now_s) > limits.TICKET_SKEW_S:
+        if (ahead_s := self.issued_at_s - now_s) > TICKET_SKEW_S:
             raise TicketError(
                 "not_yet",
                 f"the ticket was issued {ahead_s} s in the future; check the clocks of both machines",

@@ -17,6 +17,10 @@ from aspen.errors import InputError
 from aspen.operations.check_grammar import NETWORK_FORMS, ParsedCheck, parse_check
 from aspen.operations.checks import CheckConfig
 
+# The maximum length of a check's URL, and of the text that a response must contain.
+_CHECK_TEXT_CHARS: Final = 1_000
+
+
 _VISIBLE_ASCII: Final = re.compile(r"[!-~]+")
 _HOST: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f:.]+")
 
@@ -122,8 +126,8 @@ def address_id(address: str) -> str:
 
 def _parse_network_check(config: CheckConfig) -> ParsedCheck:
     """Parse a configuration's check. Raises `InputError` unless the voters may run it."""
-    if len(config.check) > limits.CHECK_TEXT_CHARS:
-        raise InputError(f"a check may have at most {limits.CHECK_TEXT_CHARS} characters")
+    if len(config.check) > _CHECK_TEXT_CHARS:
+        raise InputError(f"a check may have at most {_CHECK_TEXT_CHARS} characters")
     check = parse_check(config.check, config.port)
     if check.kind == "command":
         raise InputError(f"the voters run no commands: a check must be {NETWORK_FORMS}")
@@ -224,8 +228,8 @@ def validate_config(config_untrusted: CheckConfig, *, allow_local: bool) -> Chec
 def _validate_options(config: CheckConfig, scheme: str) -> None:
     if config.contains and scheme == "tcp":
         raise InputError("contains needs an HTTP or HTTPS check")
-    if len(config.contains) > limits.CHECK_TEXT_CHARS:
-        raise InputError(f"contains may have at most {limits.CHECK_TEXT_CHARS} characters")
+    if len(config.contains) > _CHECK_TEXT_CHARS:
+        raise InputError(f"contains may have at most {_CHECK_TEXT_CHARS} characters")
     if config.insecure and scheme != "https":
         raise InputError("insecure needs an HTTPS check")
     if config.timeout_ms > config.every_ms:

@@ -11,8 +11,12 @@ from collections.abc import Collection, Iterable
 from functools import reduce
 from typing import Final
 
-from aspen.base.limits import MIGRATE_SERIAL_MARGIN
 from aspen.dns.answer.transfer import may_be_newer
+
+# If a zone's content differs from what its secondaries have, its serial is raised by this much. The old
+# server may still be changing the zone, and must not reach the same serial with other content.
+_MIGRATE_SERIAL_MARGIN: Final = 100
+
 
 _SERIALS: Final = 1 << 32
 
@@ -23,7 +27,7 @@ def newest(serials: Iterable[int]) -> int:
 
 def is_behind(current: int, old: int, secondaries: Collection[int], *, is_exact_copy: bool) -> bool:
     """Return True if a zone that already has the right records needs a higher serial than `current`."""
-    required = old if is_exact_copy else (old + MIGRATE_SERIAL_MARGIN // 2) % _SERIALS
+    required = old if is_exact_copy else (old + _MIGRATE_SERIAL_MARGIN // 2) % _SERIALS
     return any(may_be_newer(serial, current) for serial in (required, *secondaries))
 
 
@@ -33,4 +37,4 @@ def choose_serial(current: int | None, old: int, secondaries: Collection[int], *
     if is_exact_copy and is_newer and newest((old, *secondaries)) == old:
         return old
     others = secondaries if current is None else (current, *secondaries)
-    return (newest((old, *others)) + MIGRATE_SERIAL_MARGIN) % _SERIALS
+    return (newest((old, *others)) + _MIGRATE_SERIAL_MARGIN) % _SERIALS

@@ -17,13 +17,17 @@ from ipaddress import ip_network
 from itertools import count
 from typing import Final
 
-from aspen.base.limits import DNS_LABEL_BYTES, MIGRATE_SECONDARY_NETWORK_ADDRESSES
+from aspen.base.limits import DNS_LABEL_BYTES
 from aspen.base.networks import is_negated
 from aspen.dns.wire.notification import parse_target
 from aspen.tools.migrate.core.access import EVERYWHERE, NOWHERE, Access, Addresses
 from aspen.tools.migrate.core.bind import BindTranslation
 from aspen.tools.migrate.core.description import ViewDescription, key_of
 from aspen.tools.migrate.core.findings import Consequence, Finding
+
+# If BIND lets at most this many adjacent addresses transfer or update a view, they become its secondaries.
+_MIGRATE_SECONDARY_NETWORK_ADDRESSES: Final = 8
+
 
 _INVALID_IN_NAME: Final = re.compile(r"[^a-z0-9_-]+")
 _NUMBER_CHARS: Final = 4
@@ -123,7 +127,7 @@ def _secondaries(view: BindTranslation, view_keys: Collection[str]) -> Iterator[
 
 def _single_machines(addresses: Addresses) -> Iterator[str]:
     for part in addresses.split():
-        if part.size <= MIGRATE_SECONDARY_NETWORK_ADDRESSES:
+        if part.size <= _MIGRATE_SECONDARY_NETWORK_ADDRESSES:
             yield from (str(host) for text in part.networks() for host in ip_network(text))
 
 

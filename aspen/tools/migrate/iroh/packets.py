@@ -10,6 +10,7 @@ import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Final
 
 import msgspec
 
@@ -31,6 +32,14 @@ from aspen.pkarr.core.records import verify_packet
 from aspen.state.packets.table import unpublishes
 from aspen.tools.migrate.core.description import Progress
 from aspen.tools.migrate.core.findings import Consequence, Finding
+
+# This many packets are copied concurrently, so that they share log entries.
+_MIGRATE_PACKET_BATCH: Final = 64
+# A request for a packet is retried for this long, which lets a whole batch pass the default rate limit.
+_MIGRATE_PACKET_MS: Final = 60_000
+_MIGRATE_PACKET_RETRY_MS: Final = 500
+# The interval between progress messages while packets are copied.
+_MIGRATE_PROGRESS_MS: Final = 2_000
 
 
 class PacketFailure(msgspec.Struct):
@@ -112,8 +121,8 @@ class PacketMover:
         self, keys: Sequence[bytes], action: Callable[[bytes], Awaitable[None]], step: str
     ) -> None:
         next_report_s = 0.0
-        for start in range(0, len(keys), limits.MIGRATE_PACKET_BATCH):
-            batch = keys[start : start + limits.MIGRATE_PACKET_BATCH]
+        for start in range(0, len(keys), _MIGRATE_PACKET_BATCH):
+            batch = keys[start : start + _MIGRATE_PACKET_BATCH]
             for outcome in await asyncio.gather(*map(action, batch), return_exceptions=True):
                 if outcome is not None:
                     raise outcome
@@ -121,7 +130,7 @@ class PacketMover:
             if done == len(keys) or time.monotonic() >= next_report_s:
                 advice = " (rate-limited: a node's loopback address is faster)"
                 self._progress(step + advice if self._is_rate_limited else step, done, len(keys))
-                next_report_s = time.monotonic() + limits.MIGRATE_PROGRESS_MS / 1_000
+                next_report_s = time.monotonic() + _MIGRATE_PROGRESS_MS / 1_000
 
     async def _copy(self, key: bytes) -> None:
         try:
@@ -183,7 +192,7 @@ class PacketMover:
 
     async def _with_retries[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """Wait for an election or a rate limit. It is safe to send a packet twice."""
-        deadline_s = time.monotonic() + limits.MIGRATE_PACKET_MS / 1_000
+        deadline_s = time.monotonic() + _MIGRATE_PACKET_MS / 1_000
         while True:
             try:
                 return await request()
@@ -191,7 +200,7 @@ class PacketMover:
                 if not _is_transient(error) or time.monotonic() >= deadline_s:
                     raise
                 self._is_rate_limited |= error.code == "rate_limited"
-            await asyncio.sleep(limits.MIGRATE_PACKET_RETRY_MS / 1_000)
+            await asyncio.sleep(_MIGRATE_PACKET_RETRY_MS / 1_000)
 
     def _fail(self, key: bytes, code: str, reason: str) -> None:
         self._report.failures.append(PacketFailure(encode_key(key), code, reason))
