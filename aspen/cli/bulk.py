@@ -20,7 +20,6 @@ from aspen.errors import ClientError, InputError
 
 if TYPE_CHECKING:
     from aspen.client import responses
-    from aspen.client.zones import NodeZones
 
 
 def paste(
@@ -41,8 +40,8 @@ def paste(
     text = _read_text(file)
     file_name = "standard input" if str(file) == "-" else str(file)
     try:
-        result = nodes.call_zones(
-            lambda zones: zones.paste(zone, text, replace=replace, ptr=ptr, publish=publish)
+        result = nodes.call(
+            lambda client: client.zones.paste(zone, text, replace=replace, ptr=ptr, publish=publish)
         )
     except ClientError as error:
         if nodes.as_json or not error.mistakes:
@@ -81,8 +80,8 @@ def copy(
     publish: Publish = False,
 ) -> None:
     """Create a zone with the records of another. The copy has the same name servers, and is unsigned."""
-    result = nodes.call_zones_async(
-        lambda zones: zones.copy(source, name, keep_targets=keep_targets, publish=publish)
+    result = nodes.call(
+        lambda client: client.zones.copy(source, name, keep_targets=keep_targets, publish=publish)
     )
     nodes.show(result, f"copied {result['changed']} records to {result['zone']}")
     if not nodes.as_json:
@@ -107,12 +106,11 @@ def replace_address(
     """
 
     def send(*, dry_run: bool, expected: dict[str, str] | None = None) -> responses.AddressReplaced:
-        async def action(zones: NodeZones) -> responses.AddressReplaced:
-            return await zones.replace_address(
+        return nodes.call(
+            lambda client: client.zones.replace_address(
                 old, new, zones=zone or (), expected=expected, ptr=ptr, publish=publish, dry_run=dry_run
             )
-
-        return nodes.call_zones(action)
+        )
 
     is_preview = nodes.dry_run or not yes
     report = send(dry_run=is_preview)

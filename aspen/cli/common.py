@@ -4,10 +4,14 @@ A command that contacts a node has a `Nodes` parameter, which adds --json, --add
 has `WritingNodes`, which also adds --idempotency-key. Other commands have an `Output` parameter, which adds
 only --json.
 
+A command sends requests with `Nodes.call`, or with `Nodes.call_async` if it reads a stream. Commands for keys
+and services use the key-value clients instead, which also wait out an election. `client/failover.py` has the
+rules of both.
+
 Results go to standard output, as text or as one JSON document. A command fails by raising an `AspenError`
 (see `failures.py`).
 
-Heavy modules such as aiohttp and rich are imported where they are used, to keep `--help` fast.
+Heavy modules such as aiohttp and rich are imported on first use, to keep `--help` fast.
 """
 
 from __future__ import annotations
@@ -20,9 +24,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
-from itertools import chain
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
+from typing import IO, Annotated, Any, ClassVar, Literal
+lazy import asyncio
 
 import typer
 
@@ -32,14 +36,14 @@ from aspen.cli.command import Options, option
 from aspen.cli.failures import report_errors
 from aspen.cli.table import print_table as print_table
 from aspen.cli.table import printable as printable
-from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
-
-if TYPE_CHECKING:
-    from aspen.client import NodeClient
-    from aspen.client.calls import KvCalls, NodeCalls
-    from aspen.client.idempotency import KeySequence
-    from aspen.client.zones import NodeZones
-
+from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, InputError
+lazy from aspen.base import limits
+lazy from aspen.client import Client, NodeClient
+lazy from aspen.client.calls import KvCalls, NodeCalls, parse_url
+lazy from aspen.client.failover import Target, has_name, run_on_any
+lazy from aspen.client.idempotency import KeySequence, current_keys, idempotent_writes
+lazy from aspen.client.plain import BlockingClusterClient, BlockingNodeClient, find_targets, finish
+lazy from aspen.operations.idempotency import ALREADY_APPLIED
 
 DEFAULT_ADDR = "http://127.0.0.1:8080"
 
@@ -124,13 +128,6 @@ class Output(Options):
             print(text, file=sys.stderr, flush=True)
 
 
-class Target(NamedTuple):
-    """A node: a URL, and which address of its host name to connect to."""
-
-    addr: str
-    ip: str | None = None
-
-
 class Nodes(Output):
     """The --addr and --token options, and methods that send requests to those nodes."""
 
@@ -157,32 +154,14 @@ class Nodes(Output):
     @property
     def may_fail_over(self) -> bool:
         """Whether there are several URLs, or a name that may stand for several nodes, now or later."""
-        from aspen.client.calls import parse_url
-        from aspen.client.failover import has_name
-
         first, *others = self.listed_addrs
         return bool(others) or has_name(parse_url(first))
 
     @cached_property
     def targets(self) -> list[Target]:
         """The nodes in the order in which to try them, starting with the first that responds."""
-        return self._find_targets([])
-
-    def _find_targets(self, known: list[Target]) -> list[Target]:
-        """Look up the names. One that can't be resolved keeps its `known` nodes.
-
-        A request's own timeout is a poor way to notice a node that hangs. It can be many minutes, and it
-        leaves the outcome of a write unknown. A node that is only slow stays in the list as the last resort.
-        """
         self._looked_up_s = time.monotonic()
-        groups = [_look_up(addr, known) for addr in self.listed_addrs]
-        targets = [target for group in groups for target in group]
-        if len(targets) == 1:
-            return targets
-        # A command stays with its node for as long as it can, because it may have begun something there.
-        candidates = chain(set(known[:1]) & set(targets), chain.from_iterable(map(_reachable_first, groups)))
-        first = targets.index(next(filter(_responds, candidates), targets[0]))
-        return targets[first:] + targets[:first]
+        return find_targets(self.listed_addrs)
 
     def require_one_machine(self) -> None:
         """Refuse a name of several machines, for a command that changes the node that it happens to reach."""
@@ -199,67 +178,27 @@ class Nodes(Output):
         """The token to send. It defaults to the admin token of the installed node, if that is the target."""
         return self.explicit_token or Nodes.find_default_token(self.listed_addrs)
 
-    def call[T](self, action: Callable[[NodeCalls], Awaitable[T]], *, repeatable: bool = False) -> T:
-        """Run `action` with a blocking client for the first available node.
+    def call[T](self, action: Callable[[BlockingNodeClient], Awaitable[T]], *, repeatable: bool = False) -> T:
+        """Run `action` with a blocking client for the first available node, as `run_on_any` describes.
 
-        The client blocks instead of suspending, so `action` runs without an event loop. A `repeatable` action
-        can safely run twice without an idempotency key, so it moves on after any outage.
+        The client blocks instead of suspending, so `action` runs without an event loop.
         """
-        from aspen.client.plain import BlockingNodeClient, finish
-
-        def open_client(addr: str, ip: str | None) -> AbstractAsyncContextManager[NodeCalls]:
-            return nullcontext(BlockingNodeClient(addr, token=self.token)._at(ip))
-
-        return finish(self._with_failover(open_client, action, repeatable=repeatable))
-
-    def call_zones[T](self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        """Like `call`, but pass the zone API to `action`."""
-        return self.call(lambda client: action(self._zones(client)))
-
-    def _zones(self, client: NodeCalls) -> NodeZones:
-        from aspen.client.zones import NodeZones
-
-        return NodeZones(client)
-
-    @cached_property
-    def kv(self) -> KvCalls:
-        """A blocking key-value client that fails over between the nodes.
-
-        A write whose outcome is unknown is retried on another node only if it has an idempotency key.
-        """
-        from aspen.client.plain import BlockingClusterClient, BlockingNodeClient
-
-        nodes = [BlockingNodeClient(addr, token=self.token)._at(ip) for addr, ip in self.targets]
-        return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
+        return finish(self._run(lambda target: nullcontext(self._client(target)), action, repeatable))
 
     def call_async[T](self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
-        import asyncio
-
-        from aspen.client import NodeClient
-
         return asyncio.run(
-            self._with_failover(lambda addr, ip: NodeClient(addr, token=self.token)._at(ip), action)
+            self._run(lambda target: NodeClient(target.addr, token=self.token)._at(target.ip), action)
         )
 
-    def call_zones_async[T](self, action: Callable[[NodeZones], Awaitable[T]]) -> T:
-        """Like `call_zones`, for an action that needs an event loop."""
-        import asyncio
-
-        from aspen.client.plain import ThreadedNodeClient
-
-        return asyncio.run(
-            self._with_failover(
-                lambda addr, ip: nullcontext(ThreadedNodeClient(addr, token=self.token)._at(ip)),
-                lambda client: action(self._zones(client)),
-            )
-        )
+    @cached_property
+    def kv(self) -> KvCalls:
+        """A blocking key-value client that retries each request on the other nodes until its deadline."""
+        nodes = [self._client(target) for target in self.targets]
+        return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
 
     def call_kv_async[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
-        """Run `action` in an event loop, with an asynchronous client that fails over like `kv`."""
-        import asyncio
-
-        from aspen.client import Client, NodeClient
+        """Run `action` once, in an event loop, with an asynchronous client that fails over like `kv`."""
 
         async def run() -> T:
             addrs, token = self.addrs, self.token
@@ -270,46 +209,23 @@ class Nodes(Output):
 
         return asyncio.run(run())
 
-    async def _with_failover[C: NodeCalls, T](
+    def _client(self, target: Target) -> BlockingNodeClient:
+        return BlockingNodeClient(target.addr, token=self.token)._at(target.ip)
+
+    async def _run[C: NodeCalls, T](
         self,
-        open_client: Callable[[str, str | None], AbstractAsyncContextManager[C]],
+        open_client: Callable[[Target], AbstractAsyncContextManager[C]],
         action: Callable[[C], Awaitable[T]],
-        *,
         repeatable: bool = False,
     ) -> T:
-        """Rerun the action on the next node if it has sent no write, or one with a key and no known outcome.
-
-        The rerun must send the same request. So give each write an action of its own, and make the reads that
-        it depends on in an earlier one.
-        """
-        from aspen.base.limits import CLIENT_LOOKUP_MS
-
-        is_outdated = time.monotonic() - self._looked_up_s > CLIENT_LOOKUP_MS / 1_000
-        if is_outdated and any(target.ip for target in self.targets):
-            self.targets = self._find_targets(self.targets)
-        keys = self._write_keys()
-        answered = keys.answered
-        failures: list[ClientError] = []
-        for target in self.targets:
-            async with open_client(*target) as client:
-                try:
-                    return await action(client)
-                except ClientError as error:
-                    if repeatable:
-                        moves_on = isinstance(error, ClientUnavailable | ClientOutcomeUnknown)
-                    else:
-                        moves_on = keys.answered == answered and _may_rerun(error, client, keys)
-                    if not moves_on:
-                        raise
-                    keys.rewind(error)
-                    failures.append(error)
-            self.targets = [*self.targets[1:], target]  # Later requests shouldn't wait for this node again.
-        raise keys.unresolved or _all_unavailable(failures)
+        has_names = any(target.ip for target in self.targets)
+        if has_names and time.monotonic() - self._looked_up_s > limits.CLIENT_LOOKUP_MS / 1_000:
+            self._looked_up_s = time.monotonic()
+            self.targets = find_targets(self.listed_addrs, self.targets)
+        return await run_on_any(self.targets, open_client, action, self._write_keys(), repeatable=repeatable)
 
     def _write_keys(self) -> KeySequence:
         """Return the idempotency keys of the command's writes. Here, no write takes one."""
-        from aspen.client.idempotency import KeySequence
-
         return KeySequence(None)
 
 
@@ -325,9 +241,6 @@ class FailoverNodes(Nodes):
 
     @contextmanager
     def scope(self) -> Iterator[None]:
-        from aspen.client.idempotency import idempotent_writes
-        from aspen.operations.idempotency import ALREADY_APPLIED
-
         try:
             with idempotent_writes(self.idempotency_key):
                 yield
@@ -341,8 +254,6 @@ class FailoverNodes(Nodes):
             self.show({ALREADY_APPLIED: True}, error)
 
     def _write_keys(self) -> KeySequence:
-        from aspen.client.idempotency import current_keys
-
         keys = current_keys()
         assert keys is not None  # The command runs inside `scope`.
         return keys
@@ -362,66 +273,6 @@ class WritingNodes(FailoverNodes):
     ) -> None:
         super().__init__(as_json, addr, token)
         self.idempotency_key = idempotency_key
-
-
-async def probe(client: NodeCalls) -> None:
-    """Raise `ClientUnavailable` unless the server answers promptly, with any status."""
-    from aspen.base.limits import CLIENT_PROBE_MS
-    from aspen.client.calls import parse_url
-    from aspen.operations.admin import HEALTHZ
-
-    path = parse_url(str(client.base)).path + HEALTHZ.path
-    await client.exchange("GET", path, query=None, body=None, headers=None, timeout_ms=CLIENT_PROBE_MS)
-
-
-def _look_up(addr: str, known: list[Target]) -> list[Target]:
-    """Return the nodes that a URL stands for."""
-    from aspen.client.calls import parse_url
-    from aspen.client.failover import has_name
-    from aspen.client.plain import look_up
-
-    url = parse_url(addr)
-    ips = look_up(url) if has_name(url) else []
-    if not ips:
-        return [target for target in known if target.addr == addr] or [Target(addr)]
-    if sorted(":" in ip for ip in ips) == [False, True]:
-        return [Target(addr)]  # One machine has both addresses, and each connection takes whichever works.
-    return [Target(addr, ip) for ip in ips]
-
-
-def _reachable_first(group: list[Target]) -> list[Target]:
-    from aspen.client.calls import parse_url
-    from aspen.client.plain import reachable_first
-
-    if len(group) == 1:
-        return group
-    addr = group[0].addr
-    ips = reachable_first([ip for _, ip in group if ip], parse_url(addr).tcp_port)
-    return [Target(addr, ip) for ip in ips]
-
-
-def _responds(target: Target) -> bool:
-    from aspen.client.plain import BlockingNodeClient, finish
-
-    try:
-        finish(probe(BlockingNodeClient(target.addr)._at(target.ip)))
-    except ClientUnavailable:
-        return False
-    return True
-
-
-def _may_rerun(error: ClientError, client: NodeCalls, keys: KeySequence) -> bool:
-    """Return True if the action that raised `error` can't apply a write twice by running again."""
-    has_key = isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None
-    is_unsent = isinstance(error, ClientUnavailable) and not client.has_written
-    return has_key or is_unsent or keys.unresolved is not None
-
-
-def _all_unavailable(failures: Sequence[ClientError]) -> ClientError:
-    if len(failures) == 1:
-        return failures[0]
-    reasons = "; ".join(str(failure) for failure in failures)
-    return ClientUnavailable(failures[-1].status, failures[-1].code, reasons)
 
 
 # --- input and output ----------------------------------------------------------------------------

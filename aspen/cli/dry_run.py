@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 from aspen.cli.command import option
 from aspen.cli.common import Addrs, IdempotencyKey, Json, Token, WritingNodes, printable
 from aspen.cli.findings import finding_as_warning, print_warnings
+lazy from aspen.client.zones import DryRunZones
 
 if TYPE_CHECKING:
     from aspen.client import responses
-    from aspen.client.calls import NodeCalls
-    from aspen.client.zones import NodeZones
+    from aspen.client.failover import Target
+    from aspen.client.plain import BlockingNodeClient
 
 DryRun = Annotated[bool, option("--dry-run", "Show the changes without applying them.")]
 
@@ -43,10 +44,11 @@ class DryRunNodes(WritingNodes):
         """The response to the last dry run. It is empty if there was none."""
         return cast("responses.DryRun", self._found)
 
-    def _zones(self, client: NodeCalls) -> NodeZones:
-        from aspen.client.zones import DryRunZones
-
-        return DryRunZones(client, self._found) if self.dry_run else super()._zones(client)
+    def _client(self, target: Target) -> BlockingNodeClient:
+        client = super()._client(target)
+        if self.dry_run:
+            client.zones = DryRunZones(client, self._found)
+        return client
 
     def show(self, document: Any, text: object) -> None:
         if self.dry_run:

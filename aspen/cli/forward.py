@@ -53,7 +53,7 @@ def set_forward(
             await _check_new_rules(zones, suffixes, view, if_absent)
         return [await zones.set_forward(each, addresses, view=view) for each in suffixes]
 
-    rules = nodes.call_zones(set_all)
+    rules = nodes.call(lambda client: set_all(client.zones))
     _show_rules(nodes, "forwarding", rules, as_list=len(suffixes) > 1)
     for warning in dict.fromkeys(warning for rule in rules for warning in rule["warnings"]):
         warn(warning)
@@ -75,7 +75,7 @@ async def _check_new_rules(zones: NodeZones, suffixes: Sequence[str], view: str,
 @app.command(name="list")
 def list_forwards(nodes: Nodes) -> None:
     """List all rules, and warn about those that have no effect."""
-    rules = nodes.call_zones(lambda zones: zones.forwards())
+    rules = nodes.call(lambda client: client.zones.forwards())
     rows = [(rule["suffix"], rule["view"] or "–", ", ".join(rule["servers"])) for rule in rules]
     nodes.show_table({"rules": rules}, ("domain", "view", "servers"), rows)
     for rule in rules:
@@ -95,9 +95,9 @@ def delete(
     """Delete a rule, or the rules of a network. Exits 3 if there is none."""
     suffixes = domains_argument(suffix)
     if len(suffixes) > 1:
-        rules = nodes.call_zones(lambda zones: _delete_network(zones, suffixes, view))
+        rules = nodes.call(lambda client: _delete_network(client.zones, suffixes, view))
     else:
-        rules = [nodes.call_zones(lambda zones: zones.delete_forward(suffixes[0], view=view))]
+        rules = [nodes.call(lambda client: client.zones.delete_forward(suffixes[0], view=view))]
     _show_rules(nodes, "deleted the rule that forwarded", rules, as_list=len(suffixes) > 1)
 
 

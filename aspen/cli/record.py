@@ -134,11 +134,13 @@ def set_records(
             change["expected"] = await _expected_rrset(nodes, zones, zone_name, owner, rrtype, expect)
         return zone_name, change
 
-    zone_name, change = nodes.call_zones(plan)
+    zone_name, change = nodes.call(lambda client: plan(client.zones))
     result = _send_change(nodes, zone_name, change, ptr=ptr, publish=publish)
     warnings = []
     if not nodes.as_json:
-        warnings = nodes.call_zones(lambda zones: lint_after_change(zones, zone_name, change["name"], rrtype))
+        warnings = nodes.call(
+            lambda client: lint_after_change(client.zones, zone_name, change["name"], rrtype)
+        )
     _print_changed(result, nodes)
     if not nodes.as_json:
         _print_alias_lookups(result.get("aliases", ()))
@@ -181,7 +183,7 @@ def delete(
             change["expected"] = await _expected_rrset(nodes, zones, zone_name, owner, rrtype, expect)
         return zone_name, change
 
-    zone_name, change = nodes.call_zones(plan)
+    zone_name, change = nodes.call(lambda client: plan(client.zones))
     result = _send_change(nodes, zone_name, change, ptr=ptr)
     if not (result["changed"] or result.get("ptr")):
         # The request itself succeeded, hence the HTTP status 200. The exception selects exit code 3.
@@ -206,8 +208,8 @@ def reset(nodes: DryRunNodes, name: Owner, rrtype: OnlyType = None, zone: Zone =
         change: requests.Change = {"op": "reset", "name": owner, "type": rrtype}
         return zone_name, change
 
-    zone_name, change = nodes.call_zones(plan)
-    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change]))
+    zone_name, change = nodes.call(lambda client: plan(client.zones))
+    result = nodes.call(lambda client: client.zones.change(zone_name, [change]))
     owner = change["name"]
     _print_changed(result, nodes, f"{_describe_target(owner, rrtype)} follows the zone again")
 
@@ -254,8 +256,8 @@ def _switch_records(
         change: requests.Change = {"op": op, "name": owner, "type": rrtype, "data": qualified}
         return zone_name, change
 
-    zone_name, change = nodes.call_zones(plan)
-    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change], ptr=ptr, publish=publish))
+    zone_name, change = nodes.call(lambda client: plan(client.zones))
+    result = nodes.call(lambda client: client.zones.change(zone_name, [change], ptr=ptr, publish=publish))
     _print_changed(result, nodes)
 
 
@@ -285,8 +287,8 @@ def comment(
         change: requests.Change = {"op": "comment", "name": owner, "type": rrtype, "comments": comments}
         return zone_name, change
 
-    zone_name, change = nodes.call_zones(plan)
-    result = nodes.call_zones(lambda zones: zones.change(zone_name, [change]))
+    zone_name, change = nodes.call(lambda client: plan(client.zones))
+    result = nodes.call(lambda client: client.zones.change(zone_name, [change]))
     _print_changed(result, nodes)
 
 
@@ -312,7 +314,7 @@ def get(
             raise ClientNotFound(404, "not_found", f"no matching records at {name}{remark}")
         return records
 
-    records = nodes.call_zones(action)
+    records = nodes.call(lambda client: action(client.zones))
     nodes.show(
         {"records": records}, lambda: print_record_lines(record_lines(records), with_comments=with_comments)
     )
@@ -342,7 +344,7 @@ def list_records(
                 print_record_lines(record_lines(page), with_comments=with_comments)
             last_name = page[-1]["name"] if page else last_name
 
-    nodes.call_zones(action)
+    nodes.call(lambda client: action(client.zones))
     if nodes.as_json:
         document.end()
 
@@ -486,13 +488,13 @@ def _send_change(
 ) -> responses.RecordsChanged:
     """Send a change. If its condition fails, say what the name has instead."""
     try:
-        return nodes.call_zones(lambda zones: zones.change(zone, [change], ptr=ptr, publish=publish))
+        return nodes.call(lambda client: client.zones.change(zone, [change], ptr=ptr, publish=publish))
     except ClientError as error:
         if error.code != "changed_since" or "expected" not in change:
             raise
     from aspen.cli.failures import Exit, ExitCodeError
 
-    rrsets = nodes.call_zones(lambda zones: zones.records(zone, change["name"], change["type"]))
+    rrsets = nodes.call(lambda client: client.zones.records(zone, change["name"], change["type"]))
     current = ", ".join(text for rrset in rrsets for text in rrset["data"])
     if not current and (expected := change["expected"]) and expected.get("exclusive"):
         current = "addresses" if (change["type"] or "").upper() == "ALIAS" else "an ALIAS"

@@ -24,8 +24,8 @@ from aspen.errors import AspenError, ClientError, InputError
 if TYPE_CHECKING:
     from aspen.client import requests
     from aspen.client.calls import NodeCalls
+    from aspen.client.plain import BlockingNodeClient
     from aspen.client.services import Services
-    from aspen.client.zones import NodeZones
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
     from aspen.operations.registry import ListedInstance
 
@@ -180,7 +180,7 @@ def check(
             if alias.needs_addresses:
                 # The leader needs a second to fill in the ALIAS, and resolvers would cache the empty answer.
                 changes = changes + _set_addresses(alias.name, served, config.ttl_s)
-            nodes.call_zones(partial(_change_zone, alias.zone, changes))
+            nodes.call(partial(_change_zone, alias.zone, changes))
             if alias.cname:
                 nodes.note(f"{_name_in_view(alias)} is no longer a CNAME of {alias.cname}")
             if alias.dropped:
@@ -241,8 +241,8 @@ async def _plan_alias(name: str, preview: CheckWritten, client: NodeCalls) -> _N
     return _NewAlias(zone, owner, changes, needs_addresses, cname=cname, dropped=dropped, warnings=warnings)
 
 
-async def _change_zone(zone: str, changes: list[requests.Change], zones: NodeZones) -> None:
-    await zones.change(zone, changes)
+async def _change_zone(zone: str, changes: list[requests.Change], client: BlockingNodeClient) -> None:
+    await client.zones.change(zone, changes)
 
 
 async def _wait_for_results(output: Output, services: Services, written: CheckWritten) -> CheckStatus:
@@ -398,7 +398,7 @@ async def uncheck(
     if kept and not dry_run:
         for alias in status.aliases:
             changes = _replace_alias(alias, kept, min(alias.ttl, status.config.ttl_s))
-            nodes.call_zones(partial(_change_zone, alias.zone, changes))
+            nodes.call(partial(_change_zone, alias.zone, changes))
     result = await services.uncheck(service, dry_run=dry_run)
 
     if dry_run:

@@ -50,10 +50,10 @@ def set_view(
     If a client is in several views, the longest network wins. Networks never select the view of a zone
     transfer or a dynamic update.
     """
-    if if_absent and any(view["name"] == name for view in nodes.call_zones(lambda zones: zones.views())):
+    if if_absent and any(view["name"] == name for view in nodes.call(lambda client: client.zones.views())):
         raise already_exists(f"the view {name}", "aspen view set")
-    view = nodes.call_zones(
-        lambda zones: zones.set_view(
+    view = nodes.call(
+        lambda client: client.zones.set_view(
             name,
             networks=_split(networks),
             keys=_split(keys),
@@ -69,7 +69,7 @@ def set_view(
 @app.command(name="list")
 def list_views(nodes: Nodes) -> None:
     """List all views, with the number of zones that have a variant for each."""
-    views = nodes.call_zones(lambda zones: zones.views())
+    views = nodes.call(lambda client: client.zones.views())
     rows = [(view["name"], *_client_lists(view).values(), str(len(view["zones"]))) for view in views]
     nodes.show_table({"views": views}, ("view", "networks", "keys", "secondaries", "variants"), rows)
 
@@ -77,7 +77,7 @@ def list_views(nodes: Nodes) -> None:
 @app.command()
 def show(nodes: Nodes, name: Name) -> None:
     """Show a view's clients and variants. Exits 3 if the view does not exist."""
-    view = nodes.call_zones(lambda zones: zones.view(name))
+    view = nodes.call(lambda client: client.zones.view(name))
     variants = ", ".join(with_view(zone, view["name"]) for zone in view["zones"])
     rows = [*_client_lists(view).items(), ("variants", variants or "–")]
     if private_zones := view.get("private_zones"):
@@ -88,7 +88,7 @@ def show(nodes: Nodes, name: Name) -> None:
 @app.command()
 def delete(nodes: WritingNodes, name: Name, publish: Publish = False) -> None:
     """Delete a view. Delete its variants first, with `aspen zone delete`. Exits 3 if it does not exist."""
-    result = nodes.call_zones(lambda zones: zones.delete_view(name, publish=publish))
+    result = nodes.call(lambda client: client.zones.delete_view(name, publish=publish))
     nodes.show(result, f"deleted view {result['name']}")
 
 

@@ -1,13 +1,16 @@
-"""Failover between the nodes of a cluster, shared by the asyncio client and the blocking client.
+"""Failover between the nodes of a cluster, shared by all clients and by the commands.
 
 Each address of a host name is a node of its own. The name is still used for TLS and the `Host` header. A
 look-up replaces the name's nodes only if it finds addresses, because the cluster may be its own name server.
 Until the first one does, the name is a single node, whose requests report why it can't be resolved.
 
-If a node has definitely not executed a request, the request is retried on the next node, with exponential
-backoff, until the deadline. A write with an unknown outcome is retried only if that is safe: it has an
-idempotency key, or executing it twice has no further effect. Otherwise the caller gets the error, and the
-next request goes to another node.
+If a node has definitely not executed a request, the request is retried on the next node. A write with an
+unknown outcome is retried only if that is safe: it has an idempotency key, or executing it twice has no
+further effect. Otherwise the caller gets the error.
+
+`ClusterCalls` retries a single request, with exponential backoff, until the deadline. After any failure, its
+next request goes to another node. `run_on_any` is for a command whose requests belong together: it reruns
+them all on the next node, and tries each node once.
 
 A long poll that moves to another node waits there only for the rest of its `wait_ms`.
 
@@ -18,13 +21,14 @@ doesn't have that revision responds with the error `future_revision`.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aspen.base import limits
-from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, NodeUrl, Query
-from aspen.client.idempotency import hides_outcome, may_still_repeat, refuses_automatic_key
+from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, NodeUrl, Query, parse_url
+from aspen.client.idempotency import KeySequence, hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
 from aspen.operations import END_IF_STALLED, admin, kv
@@ -50,6 +54,68 @@ def addresses_in(results: Sequence[tuple[Any, ...]]) -> list[str]:
 def starting_with(first: str, ips: Sequence[str]) -> list[str]:
     """Order addresses after `first` has accepted a connection. The other family may have no working route."""
     return sorted(ips, key=lambda ip: (ip != first, (":" in ip) != (":" in first)))
+
+
+class Target(NamedTuple):
+    """A node: a URL, and which address of its host name to connect to."""
+
+    addr: str
+    ip: str | None = None
+
+
+async def probe(client: NodeCalls) -> None:
+    """Raise `ClientUnavailable` unless the server answers promptly, with any status."""
+    path = parse_url(str(client.base)).path + admin.HEALTHZ.path
+    await client.exchange("GET", path, query=None, body=None, headers=None, timeout_ms=limits.CLIENT_PROBE_MS)
+
+
+async def run_on_any[C: NodeCalls, T](
+    targets: list[Target],
+    open_client: Callable[[Target], AbstractAsyncContextManager[C]],
+    action: Callable[[C], Awaitable[T]],
+    keys: KeySequence,
+    *,
+    repeatable: bool = False,
+) -> T:
+    """Rerun the action on the next node if it has sent no write, or one with a key and no known outcome.
+
+    The rerun must send the same request. So give each write an action of its own, and make the reads that it
+    depends on in an earlier one. A `repeatable` action can safely run twice without an idempotency key, so it
+    moves on after any outage.
+
+    A node that fails moves to the end of `targets`, so that later actions don't wait for it again.
+    """
+    answered = keys.answered
+    failures: list[ClientError] = []
+    for target in tuple(targets):
+        async with open_client(target) as client:
+            try:
+                return await action(client)
+            except ClientError as error:
+                if repeatable:
+                    moves_on = isinstance(error, ClientUnavailable | ClientOutcomeUnknown)
+                else:
+                    moves_on = keys.answered == answered and _may_rerun(error, client, keys)
+                if not moves_on:
+                    raise
+                keys.rewind(error)
+                failures.append(error)
+        targets[:] = [*targets[1:], target]
+    raise keys.unresolved or _all_unavailable(failures)
+
+
+def _may_rerun(error: ClientError, client: NodeCalls, keys: KeySequence) -> bool:
+    """Return True if the action that raised `error` can't apply a write twice by running again."""
+    has_key = isinstance(error, ClientOutcomeUnknown) and error.idempotency_key is not None
+    is_unsent = isinstance(error, ClientUnavailable) and not client.has_written
+    return has_key or is_unsent or keys.unresolved is not None
+
+
+def _all_unavailable(failures: Sequence[ClientError]) -> ClientError:
+    if len(failures) == 1:
+        return failures[0]
+    reasons = "; ".join(str(failure) for failure in failures)
+    return ClientUnavailable(failures[-1].status, failures[-1].code, reasons)
 
 
 class NodeChoice[N: NodeCalls]:

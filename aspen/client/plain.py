@@ -11,17 +11,29 @@ a single step, which the function `finish` performs::
 
     entry = finish(BlockingNodeClient("127.0.0.1:8080").kv_get(b"key"))
 
-A command that does two things at once, such as an import that watches its own progress, needs asyncio. With
-`ThreadedNodeClient`, it still avoids aiohttp, which takes far longer to import.
+An import watches its own progress, so it needs asyncio. The client starts an event loop for that one request,
+and still avoids aiohttp, which takes far longer to import.
 """
 
 from __future__ import annotations
 
 import socket
 import time
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, closing, nullcontext
-from functools import partial
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Mapping,
+    Sequence,
+)
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
+from functools import cached_property, partial
+from itertools import chain
+from typing import Any
+lazy import asyncio
 
 from aspen.base.happy_eyeballs import connect
 from aspen.base.limits import CLIENT_CONNECT_MS, CLIENT_IDLE_TIMEOUT_MS, CLIENT_PROBE_MS
@@ -37,17 +49,33 @@ from aspen.client.calls import (
     response_error,
 )
 from aspen.client.connection import Connection, HTTPException, IncompleteRead, RemoteDisconnected
-from aspen.client.failover import ClusterCalls, addresses_in, starting_with
+from aspen.client.failover import ClusterCalls, Target, addresses_in, has_name, probe, starting_with
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
+from aspen.errors import ClientUnavailable
+lazy from aspen.client.zones import NodeZones
 
 
 class BlockingNodeClient(NodeCalls):
     """A blocking client for one node. Run its calls with `finish`. Each request opens a new connection."""
 
+    _is_in_event_loop = False
+
     def __init__(self, addr: str, *, token: str | None = None, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> None:
         self.base: NodeUrl = parse_url(addr)
         self._headers = {"Authorization": f"Bearer {check_header_value('the token', token)}"} if token else {}
         self._timeout_ms = timeout_ms
+
+    @cached_property
+    def zones(self) -> NodeZones:
+        """The node's operations on zones, views and forwarding rules."""
+        return NodeZones(self)
+
+    async def _in_event_loop[T](self, job: Coroutine[Any, Any, T]) -> T:
+        self._is_in_event_loop = True
+        try:
+            return asyncio.run(job)
+        finally:
+            self._is_in_event_loop = False
 
     async def exchange(
         self,
@@ -126,16 +154,9 @@ class BlockingNodeClient(NodeCalls):
         await self._run(connection, partial(connection.send_chunk, b""))
 
     async def _run[T](self, connection: Connection, step: Callable[[], T]) -> T:
-        """Run a step that blocks on the connection."""
-        return step()
-
-
-class ThreadedNodeClient(BlockingNodeClient):
-    """Runs in an event loop, and leaves the blocking to threads."""
-
-    async def _run[T](self, connection: Connection, step: Callable[[], T]) -> T:
-        import asyncio
-
+        """Run a step that blocks on the connection. In an event loop, leave the blocking to a thread."""
+        if not self._is_in_event_loop:
+            return step()
         running = asyncio.get_running_loop().run_in_executor(None, step)
         try:
             await asyncio.wait([running])
@@ -154,21 +175,53 @@ class BlockingClusterClient(ClusterCalls):
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop to block
 
 
-def look_up(url: NodeUrl) -> list[str]:
-    """Return the addresses of a host name, or none if the look-up fails."""
-    try:
-        return addresses_in(socket.getaddrinfo(url.host, url.tcp_port, type=socket.SOCK_STREAM))
-    except OSError:
-        return []
+def find_targets(addrs: Sequence[str], known: Sequence[Target] = ()) -> list[Target]:
+    """Return the nodes in the order in which to try them, starting with the first that responds.
+
+    A request's own timeout is a poor way to notice a node that hangs. It can be many minutes, and it leaves
+    the outcome of a write unknown. A node that is only slow stays in the list as the last resort.
+    """
+    groups = [_look_up(addr, known) for addr in addrs]
+    targets = [target for group in groups for target in group]
+    if len(targets) == 1:
+        return targets
+    # A command stays with its node for as long as it can, because it may have begun something there.
+    candidates = chain(set(known[:1]) & set(targets), chain.from_iterable(map(_reachable_first, groups)))
+    first = targets.index(next(filter(_responds, candidates), targets[0]))
+    return targets[first:] + targets[:first]
 
 
-def reachable_first(ips: list[str], port: int) -> list[str]:
+def _look_up(addr: str, known: Sequence[Target]) -> list[Target]:
+    """Return the nodes that a URL stands for. A name that can't be resolved keeps its `known` nodes."""
+    url = parse_url(addr)
+    ips = []
+    if has_name(url):
+        with suppress(OSError):
+            ips = addresses_in(socket.getaddrinfo(url.host, url.tcp_port, type=socket.SOCK_STREAM))
+    if not ips:
+        return [target for target in known if target.addr == addr] or [Target(addr)]
+    if sorted(":" in ip for ip in ips) == [False, True]:
+        return [Target(addr)]  # One machine has both addresses, and each connection takes whichever works.
+    return [Target(addr, ip) for ip in ips]
+
+
+def _reachable_first(group: list[Target]) -> list[Target]:
     """Start with the address that accepts a connection first, so that a dead one costs no timeout."""
+    if len(group) == 1:
+        return group
+    addr = group[0].addr
+    ips = [ip for _, ip in group if ip]
+    with suppress(OSError), connect(ips, parse_url(addr).tcp_port, CLIENT_PROBE_MS / 1_000) as sock:
+        ips = starting_with(sock.getpeername()[0], ips)
+    return [Target(addr, ip) for ip in ips]
+
+
+def _responds(target: Target) -> bool:
     try:
-        with connect(ips, port, CLIENT_PROBE_MS / 1_000) as sock:
-            return starting_with(sock.getpeername()[0], ips)
-    except OSError:
-        return ips
+        finish(probe(BlockingNodeClient(target.addr)._at(target.ip)))
+    except ClientUnavailable:
+        return False
+    return True
 
 
 def finish[T](call: Awaitable[T]) -> T:

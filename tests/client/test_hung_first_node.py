@@ -93,13 +93,13 @@ class HungNode:
 
 @pytest.fixture
 def hung(monkeypatch):
-    responds = resolve_name("aspen.cli.common:_responds")
+    responds = resolve_name("aspen.client.plain:_responds")
 
     def with_less_patience_for_it(target):
         with patch("aspen.base.limits.CLIENT_PROBE_MS", 50 if target.addr == node.url else 60_000):
             return responds(target)
 
-    monkeypatch.setattr("aspen.cli.common._responds", with_less_patience_for_it)
+    monkeypatch.setattr("aspen.client.plain._responds", with_less_patience_for_it)
     with socket.create_server(("127.0.0.2", 0)) as listener:
         listener.setblocking(False)
         yield (node := HungNode(listener))

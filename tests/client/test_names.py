@@ -137,7 +137,7 @@ async def test_client_follows_the_name_and_outlasts_its_name_server(site, monkey
 
 
 async def test_command_repeats_a_write_on_another_address_with_its_key(site, monkeypatch):
-    monkeypatch.setattr("aspen.cli.common._responds", lambda target: target.ip == A)
+    monkeypatch.setattr("aspen.client.plain._responds", lambda target: target.ip == A)
     site.addresses = [A, REFUSING, B]
     site.failing = {A}
     await asyncio.to_thread(aspen, "kv", "put", "k", "v", "--addr", site.url)

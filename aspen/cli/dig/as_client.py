@@ -29,7 +29,7 @@ def ask_as(
         except ValueError:
             raise InputError(f"--as needs an IPv4 or IPv6 address, not {address!r}") from None
     query = build_message(question, options)
-    return nodes.call_zones(lambda zones: zones.explain_as(address, query, key=key))
+    return nodes.call(lambda client: client.zones.explain_as(address, query, key=key))
 
 
 def format_steps(answer: ExplainedAnswer) -> list[str]:

@@ -32,12 +32,12 @@ def diff(
     """Show how a view differs from the zone. Exits 3 if the zone or view does not exist."""
     _, view = split_view(name)
     if not view:
-        zone = nodes.call_zones(lambda zones: zones.show(name, consistency))
+        zone = nodes.call(lambda client: client.zones.show(name, consistency))
         variants = [with_view(zone["name"], each) for each in zone.get("variants", ())]
         if variants:
             raise InputError(f"name the variant to compare with the zone: {', '.join(variants)}")
         raise InputError(f"{zone['name']} has no variants. For its history, use `aspen zone log`")
-    rrsets = nodes.call_zones(lambda zones: zones.differences(name, consistency))
+    rrsets = nodes.call(lambda client: client.zones.differences(name, consistency))
     if rrsets or nodes.as_json:
         nodes.show_table({"records": rrsets}, ("name", "type", view, "zone"), [*map(_diff_row, rrsets)])
     else:
