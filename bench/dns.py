@@ -53,7 +53,7 @@ from aspen.base.limits import DNSSEC_ONLINE_PER_S
 from aspen.base.telemetry.logs import configure
 from aspen.base.z32 import encode_key
 from aspen.config import LogFormat, LogLevel
-from aspen.dns.dnssec.rollover import PolicyChange
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.packets.commands import PacketPut
 from aspen.state.store.environment import Store
 from bench import dns_load as load

@@ -27,13 +27,14 @@ from aspen.base.z32 import encode_key
 from aspen.dns.answer.lookup import DnsSettings
 from aspen.dns.answer.packet_zone import build_answer_block
 from aspen.dns.dnssec.keys import StoredKey
-from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange
+from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.nameserver.cookie_secret import COOKIE_SECRETS
 from aspen.nameserver.origin_keys import SIGNED_ORIGINS
 from aspen.nameserver.query_samples import SampleChannel
 from aspen.nameserver.udp import UdpWorkers
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.machine import Machine
 from aspen.state.packets.table import PacketRecord, encode_record

@@ -6,9 +6,9 @@ import asyncio
 import time
 from pathlib import Path
 
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.name import name_to_text
 from aspen.identity import ClusterSecrets
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.level import CLUSTER_SETTING, LEVEL

@@ -19,13 +19,14 @@ from aspen.state.settings import LmdbSettings
 from aspen.transport.tls.acme import CHALLENGES
 
 _TOKEN: Final = re.compile(r"[A-Za-z0-9_-]{20,128}")
+_TOKEN_IN_PATH: Final = PathParameter("token", "The challenge's token.")
 _GET: Final = Operation(
     "GET /.well-known/acme-challenge/{token}",
     summary="Answer a certificate authority's challenge (RFC 8555 §8.3)",
     response_description="The key authorization.",
     answer={OCTETS: BINARY},
     errors={404: "Unknown challenge token."},
-    in_path=(PathParameter("token", "The challenge's token."),),
+    in_path=(_TOKEN_IN_PATH,),
     right=Permission.PUBLIC,
     tag="certificates",
     ignores_unknown=True,
@@ -45,4 +46,4 @@ def add_acme_challenge(router: Router, settings: LmdbSettings, proposer: Propose
         headers = {"Content-Type": OCTETS, "Cache-Control": "no-store"}
         return Reply(body=authorization, headers=headers)
 
-    router.add({_GET: get})
+    router.add({_GET: get}, {_TOKEN_IN_PATH: str})

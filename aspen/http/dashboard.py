@@ -81,17 +81,16 @@ def add_dashboard(router: Router) -> None:
         status=308,
         headers={"Location": "The dashboard's relative URL."},
     )
+    file_name = PathParameter(
+        "file", "The file name, or empty for the index page.", schema={"enum": sorted(files)}
+    )
     file_operation = page_operation(
         f"GET {DASHBOARD_PATH}/{{file}}",
         "Get a dashboard file",
         "The file.",
         answer=_RESPONSE_SCHEMAS,
         errors={304: "The client's cached copy is current.", 404: "There is no such file."},
-        in_path=(
-            PathParameter(
-                "file", "The file name, or empty for the index page.", schema={"enum": sorted(files)}
-            ),
-        ),
+        in_path=(file_name,),
         headers={"ETag": "A hash of the file's content."},
     )
-    router.add({redirect_operation: redirect, file_operation: get})
+    router.add({redirect_operation: redirect, file_operation: get}, {file_name: str})

@@ -31,9 +31,9 @@ from aspen.kv import responses
 from aspen.kv.freshness import when_fresh
 from aspen.kv.lease_keeper import LeaseKeeper
 from aspen.kv.managed_keys import ManagedKeys, require_unmanaged
-from aspen.kv.requests import build_txn
+from aspen.kv.requests import build_txn, parse_key_path, parse_lease_id
 from aspen.kv.watches import WatchHub
-from aspen.operations import OCTETS, kv, kv_types
+from aspen.operations import OCTETS, kv, kv_responses, kv_types
 from aspen.operations.kv import Cursor
 from aspen.state.commands import Command, Rejected
 from aspen.state.kv import commands
@@ -75,12 +75,21 @@ class KvRoutes:
         )
 
     def add_routes(self, router: Router) -> None:
-        router.add({kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete})
+        router.add(
+            {kv.GET: self.get, kv.PUT: self.put, kv.INCREMENT: self.increment, kv.DELETE: self.delete},
+            {kv.KEY: parse_key_path},
+        )
         router.add({kv.SCAN: self.scan, kv.BATCH: self.batch, kv.DELETE_RANGE: self.delete_range})
         router.add({kv.TXN: self.txn})
-        router.add({kv.LEASES: self.list_leases, kv.GRANT: self.grant_lease, kv.LEASE: self.get_lease})
-        router.add({kv.KEEP_ALIVE: self.keep_lease_alive, kv.KEEP_ALIVE_BATCH: self.keep_leases_alive})
-        router.add({kv.REVOKE: self.revoke_lease})
+        router.add(
+            {kv.LEASES: self.list_leases, kv.GRANT: self.grant_lease, kv.LEASE: self.get_lease},
+            {kv.LEASE_ID: parse_lease_id},
+        )
+        router.add(
+            {kv.KEEP_ALIVE: self.keep_lease_alive, kv.KEEP_ALIVE_BATCH: self.keep_leases_alive},
+            {kv.LEASE_ID: parse_lease_id},
+        )
+        router.add({kv.REVOKE: self.revoke_lease}, {kv.LEASE_ID: parse_lease_id})
 
     # --- Single keys --------------------------------------------------------------------------
 
@@ -230,7 +239,7 @@ class KvRoutes:
                     count_only,
                 )
             )
-        page = responses.Page(more=remaining is not None, revision=chunk.revision, cursor=next_cursor)
+        page = kv_responses.Page(more=remaining is not None, revision=chunk.revision, cursor=next_cursor)
         if count_only:
             page.count = count
             body = msgspec.json.encode(page)
@@ -296,7 +305,7 @@ class KvRoutes:
     def _describe_lease(self, lease: KvLease) -> dict[str, Any]:
         remaining_ms = self.lease_keeper.remaining_ms(lease)
         info = kv_types.LeaseInfo(lease.lease, lease.ttl_ms, remaining_ms, lease.keys)
-        return _select_fields(info, responses.LEASE_DETAILS)
+        return _select_fields(info, kv_responses.LEASE_DETAILS)
 
     # --- Access to the replicated state -------------------------------------------------------
 
@@ -403,11 +412,11 @@ def _txn_response(call: Call, body: kv_types.TxnBody, result: commands.KvTxnResu
     results = []
     for op, outcome in zip(branch, result.outcomes, strict=True):
         if op.op == "get":
-            entry = None if outcome.found is None else responses.Entry(*outcome.found)
-            results.append(responses.OperationResult("get", entry=entry))
+            entry = None if outcome.found is None else kv_responses.Entry(*outcome.found)
+            results.append(kv_responses.OperationResult("get", entry=entry))
         else:
-            results.append(responses.OperationResult(op.op, changed=outcome.changed))
-    answer = responses.TxnAnswer(result.revision, result.succeeded, tuple(results))
+            results.append(kv_responses.OperationResult(op.op, changed=outcome.changed))
+    answer = kv_responses.TxnAnswer(result.revision, result.succeeded, tuple(results))
     return json_response(answer, headers=call.headers)
 
 

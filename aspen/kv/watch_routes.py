@@ -11,10 +11,9 @@ from aspen.http.server.routing import Call, Router
 from aspen.http.server.sse import EventStream, encode_event, resume_point
 from aspen.http.server.stall_guard import StallGuard
 from aspen.http.submitter import Submitter
-from aspen.kv import responses
 from aspen.kv.freshness import when_fresh
 from aspen.kv.watches import Watch, WatchHub
-from aspen.operations import kv
+from aspen.operations import kv, kv_responses
 from aspen.state.kv.reader import LmdbKv
 from aspen.state.kv.validation import validate_key
 from aspen.state.ports import require_data
@@ -71,5 +70,5 @@ class _WatchStream(EventStream):
 
     def progress(self, stalled: str) -> bytes:
         position = self._hub.position(self._watch)
-        data = responses.ProgressEvent(position, self._proposer.freshness().last_contact_ms, stalled)
+        data = kv_responses.ProgressEvent(position, self._proposer.freshness().last_contact_ms, stalled)
         return encode_event("progress", data, position)

@@ -32,7 +32,7 @@ import structlog
 from aspen.base import limits
 from aspen.errors import AspenError, KeyValueStoreError
 from aspen.http.server.sse import FanOut, encode_event
-from aspen.kv.responses import ChangesEvent, WatchedChange
+from aspen.operations.kv_responses import ChangesEvent, WatchedChange
 from aspen.state.kv.commands import KvChange
 from aspen.state.kv.reader import KvEvent, KvRange, LmdbKv
 

@@ -11,10 +11,10 @@ from aspen.config import is_address
 from aspen.dns.answer.lookup import AnswerContext, Upstream, resolve
 from aspen.dns.wire.message import AAAA, NS, A
 from aspen.dns.wire.name import ROOT, label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import CertificateError, NetworkError, ZoneError
 from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.operations.zone_data import RecordChange
 from aspen.transport.tls.order_conditions import NameAddresses, delegation_records
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.edit.commit import ZoneCommitter

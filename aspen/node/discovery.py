@@ -20,14 +20,7 @@ from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.telemetry.metrics import counters, gauge
 from aspen.base.z32 import encode_key
-from aspen.cluster.routes import (
-    FailedHost,
-    PeerAddress,
-    PeerConnection,
-    PeersStatus,
-    PeerStatus,
-    add_peers,
-)
+from aspen.cluster.routes import add_peers
 from aspen.config import format_address
 from aspen.errors import NOT_INITIALIZED, GossipError, JoinError, TicketError
 from aspen.http.server.listeners import HttpServer
@@ -38,6 +31,7 @@ from aspen.node.nat_relay import NodeRelays
 from aspen.node.network import Network
 from aspen.node.peer_addresses import published_addresses
 from aspen.node.pkarr import Dht
+from aspen.operations.cluster_types import FailedHost, PeerAddress, PeerConnection, PeersStatus, PeerStatus
 from aspen.peers.channel import Service
 from aspen.peers.discovery.core import gossip
 from aspen.peers.discovery.core.gossip import KINDS

@@ -13,12 +13,13 @@ from aspen.http.permissions import ALL_ZONES, may_read_all_variants, zone_resour
 from aspen.http.server.routing import Caller
 from aspen.http.tokens import STORED_TOKENS, check_token_name
 from aspen.operations.registry import parse_service
+from aspen.operations.zone_data import ForwardRule
 from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.services.checks.store import CHECK_CONFIGS
 from aspen.state.idempotency.conditions import Aspect, Subject
 from aspen.state.zones.apply import SEALED_RINGS
-from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
+from aspen.state.zones.forward_rules import FORWARD_RULES, rule_key
 from aspen.state.zones.tsig_keys import STORED_TSIG_KEYS, stored_key_name
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.secondary.catalog_state import CONSUMER_CONFIGS

@@ -14,12 +14,13 @@ from typing import Final
 import structlog
 
 from aspen.base.files import sync_directory
-from aspen.cluster.routes import Rotated, add_rotation
+from aspen.cluster.routes import add_rotation
 from aspen.config import ClusterBootstrapConfig
 from aspen.errors import ControlPlaneError
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import Identity
 from aspen.node.base import Part
+from aspen.operations.cluster_types import Rotated
 from aspen.raft.shell.storage import RaftStorage
 from aspen.state.store.environment import Store
 

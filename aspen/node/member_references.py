@@ -9,7 +9,6 @@ from typing import Final
 
 from aspen.base import limits
 from aspen.cluster.level import member_process
-from aspen.cluster.routes import MemberReference
 from aspen.config import is_address
 from aspen.dns.answer.cluster_records import generates_nameserver
 from aspen.dns.answer.origin import DEFAULT_NAMESERVER, child_name
@@ -18,6 +17,7 @@ from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.variant_name import split_view
 from aspen.http.server.routing import Caller
 from aspen.node.base import NodeBase
+from aspen.operations.cluster_types import MemberReference
 from aspen.services.checks.store import CheckStore
 from aspen.zones.routes.search import ZoneSearch
 

@@ -10,12 +10,12 @@ from contextlib import suppress
 from typing import Final
 
 import lmdb
-import msgspec
 from prometheus_client.metrics_core import Metric
 
 from aspen.base import limits
 from aspen.errors import StorageError
 from aspen.http.server.routing import Call
+from aspen.operations.node_types import HistorySample, RecentMetrics, Series
 
 _CHARTED: Final = frozenset(
     {
@@ -30,24 +30,6 @@ _KEPT_LABELS: Final = ("transport", "le")
 """A series is summed over its other labels."""
 
 _SeriesKey = tuple[str, tuple[tuple[str, str], ...]]
-
-
-class Series(msgspec.Struct, frozen=True):
-    name: str
-    labels: dict[str, str]
-
-
-class HistorySample(msgspec.Struct, frozen=True):
-    age_ms: int
-    values: tuple[float, ...]
-    """The value of each item of `series`. Those that first appeared in a later sample are omitted."""
-
-
-class RecentMetrics(msgspec.Struct, frozen=True):
-    interval_ms: int
-    series: tuple[Series, ...]
-    samples: tuple[HistorySample, ...]
-    """The samples, oldest first."""
 
 
 class MetricsHistory:

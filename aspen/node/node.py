@@ -19,7 +19,6 @@ from aspen.base.systemd import NO_SOCKETS, ActivatedSockets
 from aspen.base.telemetry.embedded_log import divert_log
 from aspen.cluster.deterministic import DeterministicCluster
 from aspen.cluster.early_start import EarlyStart
-from aspen.cluster.routes import CheckReport
 from aspen.config import ClusterBootstrapConfig, ControlBackend, settings
 from aspen.config.joined import with_joined
 from aspen.config.log_secrets import register_configured_secrets
@@ -66,6 +65,7 @@ from aspen.node.shared_config import SharedConfig
 from aspen.node.status import NodeStatus
 from aspen.node.tls import EncryptedDns, Tls
 from aspen.node.zones import Zones
+from aspen.operations.cluster_types import CheckReport
 from aspen.raft.core.admission import InitialMember
 
 log = structlog.get_logger("aspen.node")

@@ -22,6 +22,7 @@ from aspen.http.tokens import Tokens
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.node.forward_rules import ForwardRules
+from aspen.operations.plan_types import Done, PlanEvent, PlanRequest
 from aspen.operations.source import JSON_LINES, PLAN
 from aspen.services.checks.admin import CheckAdmin
 from aspen.services.checks.routes import CheckRoutes
@@ -31,7 +32,6 @@ from aspen.state.kv.reader import LmdbKv
 from aspen.state.ports import Consistency
 from aspen.zones.plans.overlay import NodeFacts, PlanOverlay
 from aspen.zones.plans.trial import Trial
-from aspen.zones.plans.types import Done, PlanEvent, PlanRequest
 
 
 class Plans(Part):

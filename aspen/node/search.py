@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from ipaddress import ip_address
-from typing import Final, Literal
+from typing import Final
 from urllib.parse import quote
 
 import msgspec
@@ -32,20 +32,21 @@ from aspen.http.text_query import compile_text_query
 from aspen.identity import format_address
 from aspen.operations.checks import CHECK_OWNER
 from aspen.operations.kv_types import KvEntry
+from aspen.operations.node_types import Hit, SearchAnswer, StopReason
 from aspen.operations.registry import DRAINED, PREFIX, check_result, is_service, read_instances, service_key
+from aspen.operations.zone_types import UserRRset
 from aspen.pkarr.core.explain import explain
 from aspen.state.kv.reader import LmdbKv, prefix_range
 from aspen.state.packets.table import LmdbPackets
 from aspen.state.ports import Proposer, require_data
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.routes.search import ZoneSearch, all_readable_names, matches, matching_parts, searched_rrsets
-from aspen.zones.user_zone import UserRRset, json_bytes
+from aspen.zones.user_zone import json_bytes
 
 # The values in its results are truncated to this length.
 _SEARCH_VALUE_CHARS: Final = 200
 
 
-StopReason = Literal["hits", "time"]
 _Steps = Generator[None]
 """A scan, which yields after each item so that other requests can be served."""
 
@@ -61,39 +62,6 @@ _SOURCES: Final = {
 """The source of each kind of hit, in the order of the results."""
 _SERVICE_NAME: Final = re.compile(r"(?:^_([^.]+)\._[^.]+|([^.]+))\.service(?:\.|$)")
 """Finds the service in `web.service.ORIGIN`, `TAG.web.service.ORIGIN` and `_web._tcp.service.ORIGIN`."""
-
-
-class Hit(msgspec.Struct, frozen=True):
-    """One search result.
-
-    `kind` is `zone`, `record`, `disabled` (a disabled record), `comment`, `service`, `key` or `packet`.
-
-    `within` identifies where the hit was found: a zone name, a service name, a percent-encoded key, or a
-    packet's public key. For a service, `type` is `passing`, `failing`, `pending`, `stale` or `drained`.
-    """
-
-    kind: str
-    within: str
-    name: str
-    type: str = ""
-    value: str = ""
-
-
-class SearchAnswer(msgspec.Struct, frozen=True):
-    """The results of a search.
-
-    `hits` starts with those that have exactly the name that was searched for. `searched` counts the items
-    that were scanned to their end, by kind. `stopped` lists which of `zones`, `services`, `keys` and
-    `packets` were not scanned completely and may contain more hits.
-    """
-
-    hits: list[Hit]
-    searched: dict[str, int]
-    stopped: list[str]
-    stop_reasons: dict[str, StopReason]
-    """For each item of `stopped`, whether the scan had enough `hits` or ran out of `time`."""
-    readable_zones: int
-    """The number of zones that a complete search would scan."""
 
 
 class _Results:

@@ -23,15 +23,7 @@ from aspen.cluster.health.report import Observation
 from aspen.cluster.level import Process, member_process
 from aspen.cluster.rejoin import find_archived_data
 from aspen.cluster.replacement import VoterReplacement, pending_replacement
-from aspen.cluster.routes import (
-    ClusterStatus,
-    DnsStatus,
-    LocalNode,
-    MemberStatus,
-    add_backup,
-    add_control,
-    add_status,
-)
+from aspen.cluster.routes import LocalNode, add_backup, add_control, add_status
 from aspen.config import format_address, is_loopback, parse_address
 from aspen.http.server.listeners import HttpServer
 from aspen.identity import EndpointId
@@ -41,6 +33,7 @@ from aspen.node.currency import NodeCurrency
 from aspen.node.dns import NodeDns
 from aspen.node.member_references import MemberReferences
 from aspen.node.network import Network
+from aspen.operations.cluster_types import ClusterStatus, DnsStatus, MemberStatus
 from aspen.operations.member_names import add_member_names
 from aspen.raft.core.roster import NO_CLUSTER, Member, Roster
 from aspen.raft.shell.disk_faults import DiskFault

@@ -9,7 +9,7 @@ from typing import Final
 
 import blake3
 
-from aspen.cluster.certificate_routes import MemberCertificate, add_certificates
+from aspen.cluster.certificate_routes import add_certificates
 from aspen.cluster.level import member_process
 from aspen.config import CertMode, ClusterBootstrapConfig, HttpsConfig
 from aspen.errors import BindError
@@ -20,6 +20,7 @@ from aspen.nameserver.doq import DoqServer
 from aspen.nameserver.stream import TcpServer
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
+from aspen.operations.cluster_types import MemberCertificate
 from aspen.state.key_encryption import KeyEncryptor
 from aspen.transport.sockets import adopt_udp, bind_each, bind_tcp, bind_udp
 from aspen.transport.tcp.clients import Clients

@@ -6,8 +6,7 @@ requests, to check permissions and to generate `/openapi.json`. `aspen.client` u
 This module defines the declaration types, and the other modules of the package declare the operations. An
 operation that `aspen.client` never uses, such as DNS over HTTPS, may instead be declared next to its handler.
 
-Clients must start quickly, so they can't import the server. A declaration therefore refers to a server-side
-type or function with a string of the form `module:name`, which the server resolves when it adds the route.
+The structs of request and response bodies are in this package too, because clients can't import the server.
 """
 
 from __future__ import annotations
@@ -138,14 +137,12 @@ class Parameter(msgspec.Struct, frozen=True):
     """A JSON Schema for `/openapi.json`, if the handler validates the value more strictly than `kind`."""
 
 
-class PathParameter(msgspec.Struct, frozen=True):
-    """A `{name}` placeholder in a path."""
+class PathParameter(msgspec.Struct, frozen=True, eq=False):
+    """A `{name}` placeholder in a path. The server says how to parse it when it adds the route."""
 
     name: str
     description: str
     schema: Mapping[str, object] | None = None
-    reader: str = ""
-    """The function that parses the value, as `module:name`. By default, the handler gets the raw text."""
     slashes: bool = True
     """True if the value may contain slashes, and so extends to the end of the path."""
 

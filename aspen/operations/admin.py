@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from aspen.base import limits
+from aspen.base.telemetry.profiler import Profile
 from aspen.operations import (
     BINARY,
     OCTETS,
@@ -18,9 +19,41 @@ from aspen.operations import (
     PathParameter,
     Permission,
 )
+from aspen.operations.cluster_types import (
+    CheckReport,
+    ClockConfirmed,
+    ClusterStatus,
+    DamageAccepted,
+    MemberCertificates,
+    PeersStatus,
+    ProfileRequest,
+    Rotated,
+    Targets,
+    TicketResponse,
+    _AddLearnerRequest,
+    _CheckRequest,
+    _InitRequest,
+    _MembershipRequest,
+    _NodeRequest,
+    _RemoveRequest,
+    _RotateRequest,
+    _SnapshotResponse,
+    _TimeoutRequest,
+)
 from aspen.operations.conditions import IF_UNCHANGED
+from aspen.operations.node_types import RecentMetrics, SearchAnswer
+from aspen.operations.token_types import (
+    NewToken,
+    RevocationCandidate,
+    RevocationVerified,
+    TokenCandidate,
+    TokenChange,
+    TokenInfo,
+    TokenList,
+    TokenRevoked,
+    TokenVerified,
+)
 
-_TYPES: Final = "aspen.cluster.routes:"  # The prefix of `module:name` references to server-side types.
 _REJECTED: Final = {409: "The cluster rejected the request; `reason` explains why."}
 _NO_MEMBER: Final = {404: "A node named in the request is not a member."}
 _NO_CLUSTER: Final = {409: "This node is not yet a member of a cluster."}
@@ -29,70 +62,69 @@ CLUSTER_PATH: Final = "/v1/cluster"
 
 
 def _action(
-    name: str, summary: str, body: str, response: str = "ClusterStatus", *, has_node_ids: bool = False
+    name: str, summary: str, body: type, response: type = ClusterStatus, *, has_node_ids: bool = False
 ) -> Operation:
     """Declare `POST /v1/cluster/<name>`.
 
-    `body` and `response` are the names of types in `aspen.cluster.routes`. Set `has_node_ids` if the
-    request refers to existing members, and can therefore fail with 404.
+    Set `has_node_ids` if the request refers to existing members, and can therefore fail with 404.
     """
     errors = (_REJECTED | _NO_MEMBER) if has_node_ids else _REJECTED
     return _cluster(
         f"POST {CLUSTER_PATH}/{name}",
         summary,
         "The operation has completed.",
-        answer=_TYPES + response,
+        answer=response,
         errors=errors,
         idempotency=Exempt.CLUSTER,
-        body=Body(_TYPES + body, max_bytes=limits.HTTP_CONTROL_BYTES),
+        body=Body(body, max_bytes=limits.HTTP_CONTROL_BYTES),
     )
 
 
-INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", "_InitRequest")
-ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", "_AddLearnerRequest")
-PROMOTE: Final = _action("promote", "Promote a learner to a voter", "_NodeRequest", has_node_ids=True)
-REMOVE: Final = _action("remove", "Remove a member", "_RemoveRequest", has_node_ids=True)
+INIT: Final = _action("init", "Bootstrap a cluster from this node and the listed members", _InitRequest)
+ADD_LEARNER: Final = _action("add-learner", "Add a non-voting member", _AddLearnerRequest)
+PROMOTE: Final = _action("promote", "Promote a learner to a voter", _NodeRequest, has_node_ids=True)
+REMOVE: Final = _action("remove", "Remove a member", _RemoveRequest, has_node_ids=True)
 CHANGE_MEMBERSHIP: Final = _action(
-    "change-membership", "Replace the set of voters", "_MembershipRequest", has_node_ids=True
+    "change-membership", "Replace the set of voters", _MembershipRequest, has_node_ids=True
 )
 TRANSFER_LEADER: Final = _action(
-    "transfer-leader", "Transfer leadership to another voter", "_NodeRequest", has_node_ids=True
+    "transfer-leader", "Transfer leadership to another voter", _NodeRequest, has_node_ids=True
 )
-SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", "_TimeoutRequest", "_SnapshotResponse")
-CHECK: Final = _action("check", "Compare the state hashes of all members", "_CheckRequest", "CheckReport")
+SNAPSHOT: Final = _action("snapshot", "Compact this node's Raft log", _TimeoutRequest, _SnapshotResponse)
+CHECK: Final = _action("check", "Compare the state hashes of all members", _CheckRequest, CheckReport)
 ACCEPT_DAMAGE: Final = _cluster(
     "POST /v1/cluster/accept-damage",
     "Accept this node's damaged data as it is",
     "The node's data counts as intact, and it serves again.",
-    answer=_TYPES + "DamageAccepted",
+    answer=DamageAccepted,
     errors=_REJECTED,
     idempotency=Exempt.CLUSTER,
     description="This needs no quorum. It is refused if the data is unreadable, or if a good copy is known.",
 )
 CONFIRM_CLOCK: Final = _action(
-    "confirm-clock", "Confirm that this node's clock is right", "_TimeoutRequest", "ClockConfirmed"
+    "confirm-clock", "Confirm that this node's clock is right", _TimeoutRequest, ClockConfirmed
 )
 ROTATE: Final = _cluster(
     "POST /v1/cluster/rotate-identity",
     "Rotate this node's identity key",
     "The node has announced its new key and is about to restart with it.",
-    answer=_TYPES + "Rotated",
+    answer=Rotated,
     errors=_REJECTED,
-    body=Body(_TYPES + "_RotateRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
+    body=Body(_RotateRequest, max_bytes=limits.HTTP_CONTROL_BYTES),
     idempotency=Exempt.CLUSTER,
 )
 STATUS: Final = _cluster(
     "GET /v1/cluster/status",
     "Get the cluster's status",
     "The status, as seen by this node.",
-    answer=_TYPES + "ClusterStatus",
+    answer=ClusterStatus,
     right=Permission.CLUSTER,
 )
 CERTIFICATES: Final = _cluster(
     "GET /v1/cluster/certificates",
     "List the members' TLS certificates",
     "The certificates, including those of members that are down.",
-    answer="aspen.cluster.certificate_routes:MemberCertificates",
+    answer=MemberCertificates,
     right=Permission.CLUSTER,
 )
 TARGETS: Final = _cluster(
@@ -101,7 +133,7 @@ TARGETS: Final = _cluster(
     "This node, and every member whose `/metrics` is reachable from other machines. Each target has the "
     "labels `__meta_aspen_node_id`, `__meta_aspen_name` and `__meta_aspen_role`. Over HTTPS, a member "
     "that serves `/metrics` over HTTPS is listed with that address and the label `__scheme__`.",
-    answer=_TYPES + "Targets",
+    answer=Targets,
     right=Permission.CLUSTER,
     monitored=True,
 )
@@ -109,14 +141,14 @@ PEERS: Final = _cluster(
     "GET /v1/peers",
     "List the peers that this node has discovered",
     "The peers.",
-    answer=_TYPES + "PeersStatus",
+    answer=PeersStatus,
     right=Permission.CLUSTER,
 )
 TICKET: Final = _cluster(
     "GET /cluster-ticket",
     "Create a ticket for joining the cluster",
     "The ticket.",
-    answer=_TYPES + "TicketResponse",
+    answer=TicketResponse,
     errors=_NO_CLUSTER,
     parameters=(
         Parameter(
@@ -143,9 +175,9 @@ PROFILE: Final = _cluster(
     "POST /v1/cluster/profile",
     "Profile a node by sampling its threads' stacks",
     "The samples, grouped by subsystem, by function and by stack.",
-    answer=_TYPES + "Profile",
+    answer=Profile,
     errors=_NO_MEMBER,
-    body=Body(_TYPES + "ProfileRequest", max_bytes=limits.HTTP_CONTROL_BYTES),
+    body=Body(ProfileRequest, max_bytes=limits.HTTP_CONTROL_BYTES),
     description="The request can name another member to profile. It fails with 503 `unavailable` if that "
     "member doesn't respond, and with 503 `overloaded` if the node is already being profiled.",
     idempotency=Exempt.NO_CHANGE,
@@ -209,28 +241,18 @@ METRICS_HISTORY: Final = Operation(
     "GET /v1/metrics/history",
     "Get the last five minutes of the metrics that the dashboard charts",
     "Samples of the node's query and write counters, and of their latency histograms.",
-    answer="aspen.node.metrics_history:RecentMetrics",
+    answer=RecentMetrics,
     right=Permission.CLUSTER,
     tag="health",
 )
 
-_ACCESS_TYPES: Final = "aspen.http.tokens:"
-_token: Final = partial(
-    Operation,
-    tag="tokens",
-    in_path=(
-        PathParameter(
-            "name",
-            "The token's name. It may contain a-z, 0-9, `-` and `_`.",
-            reader="aspen.http.server.request:unquote_text",
-        ),
-    ),
-)
+TOKEN_NAME: Final = PathParameter("name", "The token's name. It may contain a-z, 0-9, `-` and `_`.")
+_token: Final = partial(Operation, tag="tokens", in_path=(TOKEN_NAME,))
 TOKENS: Final = Operation(
     "GET /v1/tokens",
     "List tokens",
     "All scoped tokens.",
-    answer=_ACCESS_TYPES + "TokenList",
+    answer=TokenList,
     tag="tokens",
     response_bytes=limits.RESPONSE_CHUNK_BYTES,
 )
@@ -240,7 +262,7 @@ OWN_TOKEN: Final = _token(
     "GET /v1/tokens/{name}",
     "Get the caller's identity and permissions. The name must be `self`",
     "The caller's permissions.",
-    answer=_ACCESS_TYPES + "TokenInfo",
+    answer=TokenInfo,
     errors={404: "The name is not `self`."},
     right=Permission.ANY_TOKEN,
 )
@@ -248,9 +270,9 @@ CREATE_TOKEN: Final = _token(
     "PUT /v1/tokens/{name}",
     "Create a token with limited permissions",
     "The token was created. Its secret, `token`, can't be retrieved later.",
-    answer=_ACCESS_TYPES + "TokenInfo",
+    answer=TokenInfo,
     errors={409: "A token with this name or secret already exists, or the limit on tokens has been reached."},
-    body=Body(_ACCESS_TYPES + "NewToken", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    body=Body(NewToken, max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     status=201,
     parameters=(IF_UNCHANGED,),
     idempotency=Exempt.TOKEN,
@@ -260,9 +282,9 @@ CHANGE_TOKEN: Final = _token(
     "Change a token's permissions, expiry or secret",
     "The token was changed.",
     description="A field that is omitted stays as it is.",
-    answer=_ACCESS_TYPES + "TokenInfo",
+    answer=TokenInfo,
     errors={404: "No token has this name.", 409: "Another token has this secret."},
-    body=Body(_ACCESS_TYPES + "TokenChange", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    body=Body(TokenChange, max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -270,9 +292,9 @@ VERIFY_TOKEN: Final = _token(
     "POST /v1/tokens/{name}/verify",
     "Check whether a token has a given secret",
     "The result. Nothing was changed.",
-    answer=_ACCESS_TYPES + "TokenVerified",
+    answer=TokenVerified,
     errors={404: "No token has this name."},
-    body=Body(_ACCESS_TYPES + "TokenCandidate", max_bytes=limits.HTTP_CONTROL_BYTES),
+    body=Body(TokenCandidate, max_bytes=limits.HTTP_CONTROL_BYTES),
     repeatable=True,
     idempotency=Exempt.NO_CHANGE,
 )
@@ -280,7 +302,7 @@ REVOKE_TOKEN: Final = _token(
     "DELETE /v1/tokens/{name}",
     "Revoke a token",
     "The token was revoked.",
-    answer=_ACCESS_TYPES + "TokenRevoked",
+    answer=TokenRevoked,
     errors={404: "No token has this name."},
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
@@ -289,9 +311,9 @@ VERIFY_REVOCATION: Final = Operation(
     "POST /v1/revoked-secrets/verify",
     "Check whether the secret of a token or TSIG key was revoked or replaced",
     "The result. Nothing was changed.",
-    answer=_ACCESS_TYPES + "RevocationVerified",
+    answer=RevocationVerified,
     tag="tokens",
-    body=Body(_ACCESS_TYPES + "RevocationCandidate", max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
+    body=Body(RevocationCandidate, max_bytes=limits.HTTP_CONTROL_BYTES, required=True),
     repeatable=True,
     idempotency=Exempt.NO_CHANGE,
 )
@@ -299,7 +321,7 @@ SEARCH: Final = Operation(
     "GET /v1/search",
     "Search all zones, services, keys and packets that the caller may read",
     "The matches in this node's replica. `stopped` lists the sources that weren't searched completely.",
-    answer="aspen.node.search:SearchAnswer",
+    answer=SearchAnswer,
     parameters=(
         Parameter(
             "q",

@@ -8,16 +8,14 @@ from msgspec.structs import replace
 
 from aspen.base import limits
 from aspen.operations import TEXT, Body, Idempotency, Operation, Parameter, Permission, zones
+from aspen.operations.bulk_types import AddressChange, AddressReplaced, Pasted
 from aspen.operations.conditions import IF_UNCHANGED
-
-_ROUTES: Final = "aspen.zones.routes.bulk:"
-_REPLACEMENT: Final = "aspen.zones.bulk.address_replacement:"
 
 PASTE: Final = Operation(
     "POST /v1/zones/{zone}/paste",
     "Add records from text to an existing zone, atomically",
     "The records were added.",
-    answer=_ROUTES + "Pasted",
+    answer=Pasted,
     errors={
         404: "The zone doesn't exist.",
         413: "The text is too long, or has too many records.",
@@ -63,13 +61,13 @@ REPLACE_ADDRESS: Final = Operation(
     "POST /v1/replace-address",
     "Replace an IP address in the A or AAAA records of all zones",
     "The outcome for each zone that has the address. `complete` is false if any couldn't be changed.",
-    answer=_REPLACEMENT + "AddressReplaced",
+    answer=AddressReplaced,
     errors={
         404: "One of `zones` doesn't exist.",
         413: "Too many zones or records have the address. Nothing was changed.",
         422: "The name of a zone is invalid.",
     },
-    body=Body(_REPLACEMENT + "AddressChange"),
+    body=Body(AddressChange),
     right=Permission.ANY_TOKEN,
     description="Each zone changes atomically, but independently of the others. Zones that the caller may "
     "not read aren't searched, and those that it may not change are reported as `skipped`.",

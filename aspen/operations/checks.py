@@ -186,10 +186,9 @@ class CheckList(msgspec.Struct, frozen=True):
     checks: tuple[CheckSummary, ...]
 
 
-_SERVICE: Final = PathParameter(
+SERVICE: Final = PathParameter(
     "service",
     "The service's name, in any case.",
-    reader="aspen.http.server.request:unquote_text",
 )
 _DRY_RUN: Final = Parameter(
     "dry_run", "Validate the request and report its effect, but change nothing.", bool
@@ -216,7 +215,7 @@ SHOW: Final = _check(
         Parameter("wait_ms", "Wait up to this long for `settled`.", int, maximum=limits.CHECK_WAIT_MS),
         END_IF_STALLED,
     ),
-    in_path=(_SERVICE,),
+    in_path=(SERVICE,),
 )
 PUT: Final = _check(
     "PUT /v1/checks/{service}",
@@ -226,7 +225,7 @@ PUT: Final = _check(
     errors={409: "`taken`: the service has registered instances, which combine only with backups."},
     parameters=(_DRY_RUN, IF_UNCHANGED),
     body=Body(CheckConfig, max_bytes=limits.CHECK_CONFIG_BYTES),
-    in_path=(_SERVICE,),
+    in_path=(SERVICE,),
     repeatable=True,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -237,6 +236,6 @@ REMOVE: Final = _check(
     answer=CheckRemoved,
     errors=_NOT_CHECKED,
     parameters=(_DRY_RUN, IF_UNCHANGED),
-    in_path=(_SERVICE,),
+    in_path=(SERVICE,),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -25,24 +25,22 @@ from aspen.operations import (
     PathParameter,
     Permission,
     idempotency,
+    kv_responses,
     kv_types,
 )
 
-_RESPONSES: Final = "aspen.kv.responses:"
 _REVISION: Final = {"Aspen-Revision": "The revision of the key-value store."}
 _WRITE_HEADERS: Final = _REVISION | idempotency.REPLAYED_HEADERS
 
-_KEY: Final = PathParameter(
+KEY: Final = PathParameter(
     "key",
     f"The key: 1 to {limits.KV_KEY_BYTES} arbitrary bytes, percent-encoded.",
     schema={"type": "string", "minLength": 1, "maxLength": limits.KV_KEY_BYTES},
-    reader="aspen.kv.requests:parse_key_path",
 )
-_LEASE: Final = PathParameter(
+LEASE_ID: Final = PathParameter(
     "lease",
     "The lease ID.",
     schema={"type": "integer", "minimum": 1, "maximum": 10**18},
-    reader="aspen.kv.requests:parse_lease_id",
 )
 IDEMPOTENCY_KEY: Final = msgspec.structs.replace(
     idempotency.KEY,
@@ -87,16 +85,16 @@ _read: Final = partial(Operation, tag="kv", right=Permission.ANY_KEYS)
 _write: Final = partial(
     _read, headers=_WRITE_HEADERS, parameters=(IDEMPOTENCY_KEY,), idempotency=Idempotency.KV
 )
-_write_key: Final = partial(_write, in_path=(_KEY,), right=Permission.KEY)
+_write_key: Final = partial(_write, in_path=(KEY,), right=Permission.KEY)
 
 GET: Final = _read(
     "GET /v1/kv/{key}",
     "Read a key",
     "The entry as JSON, or the raw value.",
-    answer={JSON: _RESPONSES + "Entry", OCTETS: BINARY},
+    answer={JSON: kv_responses.Entry, OCTETS: BINARY},
     errors={**_RESERVED, **_COMPACTED, 404: "The key doesn't exist."},
     parameters=(*_READ_PARAMETERS, _AT_REVISION),
-    in_path=(_KEY,),
+    in_path=(KEY,),
     right=Permission.KEY,
     headers=_REVISION | FRESHNESS,
     response_bytes=SIZED_BY_HANDLER,
@@ -105,7 +103,7 @@ PUT: Final = _write_key(
     "PUT /v1/kv/{key}",
     "Set a key's value to the request body",
     "The key was set.",
-    answer=_RESPONSES + "WRITTEN",
+    answer=kv_responses.WRITTEN,
     errors=_CONFLICTS,
     parameters=(
         *_CONDITIONS,
@@ -131,7 +129,7 @@ INCREMENT: Final = _write_key(
     "POST /v1/kv/{key}",
     "Atomically add to a key's integer value",
     "The new value.",
-    answer=_RESPONSES + "INCREMENTED",
+    answer=kv_responses.INCREMENTED,
     errors={**_RESERVED, 409: f"`not_a_number`: the current value is not an integer. {_REQUEST_REUSED}"},
     body=Body(kv_types.IncrementBody),
 )
@@ -139,7 +137,7 @@ DELETE: Final = _write_key(
     "DELETE /v1/kv/{key}",
     "Delete a key",
     "The key was deleted, or didn't exist.",
-    answer=_RESPONSES + "WRITTEN",
+    answer=kv_responses.WRITTEN,
     errors=_CONFLICTS,
     parameters=(*_CONDITIONS, IDEMPOTENCY_KEY),
     response_bytes=SIZED_BY_HANDLER,
@@ -164,7 +162,7 @@ SCAN: Final = _read(
     "GET /v1/kv",
     "List a range of keys",
     "One page of entries.",
-    answer=_RESPONSES + "Page",
+    answer=kv_responses.Page,
     errors=_COMPACTED,
     parameters=(
         *_READ_PARAMETERS,
@@ -191,7 +189,7 @@ BATCH: Final = _write(
     "POST /v1/kv",
     "Set and delete several keys atomically",
     "All changes were applied.",
-    answer=_RESPONSES + "WRITTEN",
+    answer=kv_responses.WRITTEN,
     errors=_CONFLICTS,
     body=Body(kv_types.BatchBody),
 )
@@ -199,7 +197,7 @@ DELETE_RANGE: Final = _write(
     "DELETE /v1/kv",
     "Delete a range of keys",
     "The keys were deleted. `more` is true if the range was too large for one request, and keys remain.",
-    answer=_RESPONSES + "RANGE_DELETED",
+    answer=kv_responses.RANGE_DELETED,
     errors=_REUSED,
     parameters=(*RANGE, IDEMPOTENCY_KEY),
     right=Permission.KEY_RANGE,
@@ -208,7 +206,7 @@ TXN: Final = _write(
     "POST /v1/txn",
     "Run a transaction: the `success` operations if all comparisons hold, otherwise the `failure` operations",
     "The outcome of the comparisons, and the result of each operation.",
-    answer=_RESPONSES + "TxnAnswer",
+    answer=kv_responses.TxnAnswer,
     errors=_CONFLICTS,
     body=Body(kv_types.TxnBody),
     response_bytes=SIZED_BY_HANDLER,
@@ -236,7 +234,7 @@ LEASES: Final = _read(
     "GET /v1/leases",
     "List leases",
     "One page of leases, in the order in which they were granted.",
-    answer=_RESPONSES + "LEASE_PAGE",
+    answer=kv_responses.LEASE_PAGE,
     errors=_NOT_REACHED,
     parameters=(
         *_READ_PARAMETERS,
@@ -256,7 +254,7 @@ GRANT: Final = _write(
     "POST /v1/leases",
     "Grant a lease",
     "The new lease.",
-    answer=_RESPONSES + "GRANTED",
+    answer=kv_responses.GRANTED,
     errors=_REUSED,
     body=Body(kv_types.LeaseBody, max_bytes=limits.HTTP_CONTROL_BYTES),
 )
@@ -264,34 +262,34 @@ LEASE: Final = _read(
     "GET /v1/leases/{lease}",
     "Read a lease",
     "The lease and its attached keys. If there are many keys, the list is truncated.",
-    answer=_RESPONSES + "LEASE_DETAILS",
+    answer=kv_responses.LEASE_DETAILS,
     errors=_NO_LEASE | _NOT_REACHED,
     parameters=_READ_PARAMETERS,
-    in_path=(_LEASE,),
+    in_path=(LEASE_ID,),
     response_bytes=SIZED_BY_HANDLER,
 )
 KEEP_ALIVE: Final = _write(
     "POST /v1/leases/{lease}",
     "Renew a lease",
     "The lease was renewed for its full TTL.",
-    answer=_RESPONSES + "GRANTED",
+    answer=kv_responses.GRANTED,
     errors=_NO_LEASE | _REUSED,
-    in_path=(_LEASE,),
+    in_path=(LEASE_ID,),
     repeatable=True,
 )
 REVOKE: Final = _write(
     "DELETE /v1/leases/{lease}",
     "Revoke a lease",
     "The lease was revoked. `changed` is the number of its keys that were deleted immediately.",
-    answer=_RESPONSES + "REVOKED",
+    answer=kv_responses.REVOKED,
     errors=_NO_LEASE | _REUSED,
-    in_path=(_LEASE,),
+    in_path=(LEASE_ID,),
 )
 KEEP_ALIVE_BATCH: Final = _write(
     "POST /v1/leases/keepalive",
     "Renew several leases",
     "The leases that were renewed. Leases that don't exist are omitted.",
-    answer=_RESPONSES + "Renewed",
+    answer=kv_responses.Renewed,
     errors=_NO_LEASE | _REUSED,
     body=Body(kv_types.LeasesBody, max_bytes=limits.HTTP_CONTROL_BYTES),
 )

@@ -46,9 +46,7 @@ def check_name(name: str) -> str:
     return name
 
 
-_NAME: Final = PathParameter(
-    "name", "The destination's name.", reader="aspen.operations.notifications:check_name", slashes=False
-)
+DESTINATION_NAME: Final = PathParameter("name", "The destination's name.", slashes=False)
 _NOT_FOUND: Final = "There is no such destination."
 _notifications: Final = partial(Operation, tag="notifications")
 
@@ -79,7 +77,7 @@ REMOVE_DESTINATION: Final = _notifications(
     "The destination was removed.",
     answer=DestinationRemoved,
     errors={404: _NOT_FOUND},
-    in_path=(_NAME,),
+    in_path=(DESTINATION_NAME,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 TEST_DESTINATION: Final = _notifications(
@@ -88,6 +86,6 @@ TEST_DESTINATION: Final = _notifications(
     "The destination. Its `failure` is null if it has accepted the test message. The list shows this too.",
     answer=Destination,
     errors={404: _NOT_FOUND},
-    in_path=(_NAME,),
+    in_path=(DESTINATION_NAME,),
     idempotency=Exempt.TEST,
 )

@@ -27,6 +27,34 @@ from aspen.operations import (
 )
 from aspen.operations.conditions import IF_UNCHANGED
 
+
+class PacketField(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One field of a payload, with its offset and size in bytes."""
+
+    offset: int
+    size: int
+    name: str
+    value: str
+    problem: str = ""
+    """An error message if the field is invalid."""
+
+
+class PacketInfo(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The packet or tombstone that is stored for a key."""
+
+    key: str
+    timestamp_us: int
+    """The timestamp that the key's owner signed."""
+    last_seen_ms: int
+    """The time when the packet was last published, according to the leader's clock."""
+    state: str
+    """`live`, `expired` (awaiting removal), `unpublished` (by its owner) or `deleted` (by an operator)."""
+    payload: bytes
+    """The signed payload. It is empty if the packet was deleted."""
+    fields: tuple[PacketField, ...] = ()
+    """The fields of the payload, if requested."""
+
+
 # The maximum size of the reason that is stored with a key on the allow list or the deny list.
 PKARR_REASON_BYTES: Final = 1_024
 
@@ -36,7 +64,7 @@ RELAY_PAYLOAD: Final = "application/pkarr.org/relays#payload"
 STORED_NODES: Final = "Pkarr-Dht-Stored-Nodes"
 INVALID_ITEM_SEQUENCE: Final = "Pkarr-Invalid-Signed-Packet-Seq"
 
-_KEY: Final = PathParameter(
+KEY: Final = PathParameter(
     "key",
     "An Ed25519 public key in lower-case z-base-32.",
     # 52 characters encode 260 bits, so the last character has one bit of the key and four bits of padding.
@@ -96,7 +124,7 @@ PUT: Final = _public(
         ),
     ),
     body=Body({RELAY_PAYLOAD: _PAYLOAD, SIGNED_PACKET: _PAYLOAD, "*/*": BINARY}, max_bytes=READ_BY_HANDLER),
-    in_path=(_KEY,),
+    in_path=(KEY,),
     status=204,
     headers={STORED_NODES: "For `/{key}`: the number of DHT nodes that acknowledged the packet, possibly 0."},
     ignores_unknown=True,
@@ -125,7 +153,7 @@ GET: Final = _public(
             default="CacheFirst",
         ),
     ),
-    in_path=(_KEY,),
+    in_path=(KEY,),
     headers=_CACHE_HEADERS,
     description=_PRIVATE_RELAY,
     ignores_unknown=True,
@@ -163,7 +191,7 @@ WATCH_KEY: Final = _public(
         **_GONE,
         429: "This address has too many open streams.",
     },
-    parameters=(Parameter("key", _KEY.description, required=True, schema=_KEY.schema), *_RESUME_PARAMETERS),
+    parameters=(Parameter("key", KEY.description, required=True, schema=KEY.schema), *_RESUME_PARAMETERS),
     streams=True,
 )
 
@@ -203,9 +231,8 @@ class ListedKeys(msgspec.Struct, frozen=True):
     keys: dict[str, str]
 
 
-_TYPES: Final = "aspen.pkarr.relay.admin:"
 _packets: Final = partial(Operation, right=Permission.PACKETS, tag="packets")
-_packet: Final = partial(_packets, in_path=(replace(_KEY, reader="aspen.pkarr.core.packet:parse_key"),))
+_packet: Final = partial(_packets, in_path=(KEY,))
 WATCH_ALL: Final = _packets(
     "GET /v1/packets/watch/all",
     "Watch all keys",
@@ -224,7 +251,7 @@ LIST: Final = _packets(
         Parameter("text", "Text in the key or in a record, ignoring case. An IP address must match whole."),
         Parameter("min_age_ms", "Only packets that were last published at least this long ago.", int),
         Parameter("max_age_ms", "Only packets that were last published at most this long ago.", int),
-        Parameter("after", "Start after this key.", schema=_KEY.schema),
+        Parameter("after", "Start after this key.", schema=KEY.schema),
         Parameter(
             "limit",
             "The maximum number of packets.",
@@ -242,7 +269,7 @@ SHOW: Final = _packet(
     "GET /v1/packets/{key}",
     "Inspect the packet or tombstone that is stored for a key",
     "The details of the packet or tombstone.",
-    answer=_TYPES + "PacketInfo",
+    answer=PacketInfo,
     errors={404: "Nothing is stored for this key."},
     parameters=(Parameter("fields", "Verify the signature again, and decode every field.", bool),),
 )

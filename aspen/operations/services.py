@@ -31,15 +31,13 @@ from aspen.operations.registry import (
     TargetGroup,
 )
 
-_SERVICE: Final = PathParameter(
+SERVICE: Final = PathParameter(
     "service",
     "The service's name, in any case.",
-    reader="aspen.http.server.request:unquote_text",
 )
-_INSTANCE: Final = PathParameter(
+INSTANCE: Final = PathParameter(
     "instance",
     "`<service>/<id>`, in any case.",
-    reader="aspen.services.routes:parse_instance_path",
 )
 _service: Final = partial(Operation, tag="services", right=Permission.SERVICE)
 
@@ -80,7 +78,7 @@ SHOW: Final = _service(
         ),
         END_IF_STALLED,
     ),
-    in_path=(_SERVICE,),
+    in_path=(SERVICE,),
     response_bytes=SIZED_BY_HANDLER,
 )
 REGISTER: Final = _service(
@@ -118,7 +116,7 @@ REGISTER: Final = _service(
         ),
     ),
     body=Body(ServiceBody),
-    in_path=(_INSTANCE,),
+    in_path=(INSTANCE,),
     repeatable=True,
     idempotency=Exempt.REGISTRATION,
 )
@@ -129,7 +127,7 @@ DRAIN: Final = _service(
     answer=ServiceDrained,
     errors={404: "The instance to drain doesn't exist, or the instance to restore is not drained."},
     body=Body(DrainBody, max_bytes=limits.HTTP_CONTROL_BYTES),
-    in_path=(_INSTANCE,),
+    in_path=(INSTANCE,),
     idempotency=Idempotency.ONE_CHANGE,
 )
 REMOVE: Final = _service(
@@ -146,7 +144,7 @@ REMOVE: Final = _service(
             where="header",
         ),
     ),
-    in_path=(_INSTANCE,),
+    in_path=(INSTANCE,),
     repeatable=True,
     idempotency=Exempt.REGISTRATION,
 )

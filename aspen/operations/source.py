@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from aspen.base import limits
 from aspen.operations import (
     CONSISTENCY,
@@ -21,12 +23,62 @@ from aspen.operations import (
     views,
     zones,
 )
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.plan_types import PlanEvent, PlanRequest
+from aspen.operations.zone_data import PolicyChange, SourceRRset, ZoneSettings
 from aspen.operations.zones import ZONE_OR_VARIANT
+
+
+class ZoneSource(msgspec.Struct):
+    signing: PolicyChange | None = None
+    """The policy with which Aspen signs the zone. It is null if Aspen doesn't, or is about to stop."""
+    member_query_acl: tuple[str, ...] = ()
+    """For a consumed catalog, the default query ACL of its members."""
+    shadows: bool = False
+    """True for a variant that keeps the variant of an enclosing view from its clients."""
+    maintained: list[SourceRRset] = []
+    """The cluster's own records, such as delegations, apart from signatures and ALIAS addresses."""
+    rrsets: list[SourceRRset] = []
+
+
+class SourceChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    before: tuple[SourceRRset, ...]
+    """The RRsets to replace or delete, as they were read."""
+    after: tuple[SourceRRset, ...]
+    """The RRsets to write. Those that aren't in `before` must not exist yet."""
+
+
+class SourceChanged(msgspec.Struct, frozen=True):
+    zone: str
+    serial: int
+    warnings: tuple[ZoneFinding, ...]
+    """How the change may break a view."""
+
+
+class DeletedZone(msgspec.Struct, frozen=True):
+    number: int
+    """The deletion's number in the zone's history. Undoing it restores the zone."""
+    serial: int
+    signed: bool
+    settings: ZoneSettings
+    variants: tuple[str, ...]
+    aliases: dict[str, str]
+    """By name, the targets of its ALIAS records, which restoring the zone sets anew."""
+
+
+class ApplyContext(msgspec.Struct, frozen=True):
+    alias_outside: bool
+    """True if this node follows ALIAS targets that the cluster doesn't serve."""
+    origins: tuple[str, ...]
+    """This node's pkarr origins that the caller may read. It generates names below them."""
+    deleted_zones: dict[str, DeletedZone]
+    """By name, the deleted primary zones that the history still has, and that the caller may read."""
+    trusts_subnets: bool
+    """True if this node lets some resolvers select views by EDNS Client Subnet."""
+
 
 JSON_LINES: Final = "application/jsonl"
 
-_PLAN_TYPES: Final = "aspen.zones.plans.types:"
-_TYPES: Final = "aspen.zones.routes.source:"
 _NO_ZONE: Final = {404: "The zone or the view doesn't exist."}
 _source: Final = partial(Operation, tag="zones", in_path=(ZONE_OR_VARIANT,))
 
@@ -34,7 +86,7 @@ SOURCE: Final = _source(
     "GET /v1/zones/{zone}/source",
     "Get what users have written in a zone or variant",
     "A consistent snapshot, without the records that the cluster maintains.",
-    answer=_TYPES + "ZoneSource",
+    answer=ZoneSource,
     errors=_NO_ZONE,
     parameters=(Parameter("records", "Include the records.", bool, default=True), CONSISTENCY),
     right=Permission.ZONE,
@@ -45,7 +97,7 @@ APPLY_CONTEXT: Final = Operation(
     "GET /v1/apply-context",
     "Get what a plan of `aspen apply` needs to know besides the zones",
     "Where this node finds the targets of ALIAS records, and the deleted zones that the history has.",
-    answer=_TYPES + "ApplyContext",
+    answer=ApplyContext,
     parameters=(CONSISTENCY,),
     right=Permission.ANY_ZONE,
     tag="zones",
@@ -56,14 +108,14 @@ EDIT_SOURCE: Final = _source(
     "The change was committed.",
     description="The cluster's own records stay. A variant stores exactly what is sent, and is created if "
     "necessary.",
-    answer=_TYPES + "SourceChanged",
+    answer=SourceChanged,
     errors={
         **_NO_ZONE,
         409: "An RRset is not as in `before`.",
         413: "The request contains too many records.",
         422: "A record violates a zone rule.",
     },
-    body=Body(_TYPES + "SourceChange"),
+    body=Body(SourceChange),
     right=Permission.RECORDS,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -87,9 +139,9 @@ PLAN: Final = Operation(
     "One event on each line: the outcome of each request, and then the net changes of records, the new "
     "warnings, and the refusals of the result. Nothing was changed.",
     description="It needs only read access, and asks no other server.",
-    answer={JSON_LINES: _PLAN_TYPES + "PlanEvent"},
+    answer={JSON_LINES: PlanEvent},
     errors={413: "The list is too long."},
-    body=Body(_PLAN_TYPES + "PlanRequest", limits.PLAN_REQUEST_BYTES, stream_idle_ms=limits.ZONE_STAGE_MS),
+    body=Body(PlanRequest, limits.PLAN_REQUEST_BYTES, stream_idle_ms=limits.ZONE_STAGE_MS),
     right=Permission.ANY_TOKEN,
     idempotency=Exempt.NO_CHANGE,
     is_dry_run=True,

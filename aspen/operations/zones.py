@@ -20,27 +20,46 @@ from aspen.operations import (
     Permission,
 )
 from aspen.operations.conditions import IF_UNCHANGED
+from aspen.operations.dnssec_types import ImportedKeys, KeyImport, KeyList, SigningStatus, SigningStep
+from aspen.operations.zone_data import NewZone
+from aspen.operations.zone_types import (
+    CatalogPrimaries,
+    ChangeList,
+    Defaults,
+    DryRun,
+    ImportList,
+    KeyAdded,
+    KeyCandidate,
+    KeyRemoved,
+    KeyVerified,
+    Primaries,
+    RecordChanges,
+    RecordList,
+    RecordsChanged,
+    SettingsChange,
+    TsigKeyInput,
+    TsigKeyList,
+    Undo,
+    Undone,
+    ZoneChecked,
+    ZoneDeleted,
+    ZoneDetails,
+    ZoneImported,
+    ZoneList,
+)
 
 ZONE_FILE_MEDIA_TYPE: Final = "text/dns"
 """The media type of zone files (RFC 4027)."""
-_TYPES: Final = "aspen.zones.routes.types:"
-_ROUTES: Final = "aspen.zones.routes.routes:"
-_HISTORY: Final = "aspen.zones.routes.history:"
-_KEY_TYPES: Final = "aspen.zones.routes.tsig_keys:"
-_ZONE: Final = PathParameter(
+ZONE: Final = PathParameter(
     "zone",
     "The zone's name. Encode a slash as `%2F`. The root zone can also be written as `...`.",
-    reader=_TYPES + "apex_from_path",
     slashes=False,
 )
 ZONE_OR_VARIANT: Final = replace(
-    _ZONE,
-    description=_ZONE.description + " `example.com..internal` selects the variant for the view `internal`.",
-    reader=_TYPES + "zone_name_from_path",
+    ZONE,
+    description=ZONE.description + " `example.com..internal` selects the variant for the view `internal`.",
 )
-_NAME: Final = PathParameter(
-    "name", "The key's name, which is a domain name.", reader=_KEY_TYPES + "key_name_from_path"
-)
+KEY_NAME: Final = PathParameter("name", "The key's name, which is a domain name.")
 _NO_ZONE: Final = {404: "The zone doesn't exist."}
 _NO_CHANGE: Final = {404: "The zone or the change doesn't exist."}
 _RULES: Final = {
@@ -53,9 +72,9 @@ PUBLISH: Final = Parameter(
 _ONLY_NAME: Final = Parameter("name", "Select one owner name. It is relative unless it ends in a dot.")
 
 _zones: Final = partial(Operation, tag="zones", right=Permission.ALL_ZONES)
-_zone: Final = partial(_zones, in_path=(_ZONE,), right=Permission.ZONE)
+_zone: Final = partial(_zones, in_path=(ZONE,), right=Permission.ZONE)
 _zone_or_variant: Final = partial(_zone, in_path=(ZONE_OR_VARIANT,))
-_cluster_wide_zone: Final = partial(_zones, in_path=(_ZONE,))
+_cluster_wide_zone: Final = partial(_zones, in_path=(ZONE,))
 """Declares an operation on one zone that needs permission for all zones, because its effects reach further.
 
 Whoever sets a zone's primaries can make the node connect to any address, and sign the request with any of the
@@ -67,7 +86,7 @@ LIST: Final = _zones(
     "GET /v1/zones",
     "List zones",
     "One page of zones, sorted by name.",
-    answer=_TYPES + "ZoneList",
+    answer=ZoneList,
     parameters=(
         Parameter("after", "Return only the zones that sort after this name."),
         Parameter("for", "Return only the zone that contains this domain name.", right=Permission.ANY_ZONE),
@@ -87,9 +106,9 @@ CREATE: Final = _zones(
     "POST /v1/zones",
     "Create a zone",
     "The new zone.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={409: "The zone already exists.", **_RULES},
-    body=Body(_ROUTES + "NewZone"),
+    body=Body(NewZone),
     parameters=(PUBLISH,),
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
@@ -98,7 +117,7 @@ SHOW: Final = _zone_or_variant(
     "GET /v1/zones/{zone}",
     "Get a zone",
     "The zone.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors=_NO_ZONE,
     parameters=(CONSISTENCY,),
 )
@@ -106,9 +125,9 @@ CONFIGURE: Final = _zone(
     "PATCH /v1/zones/{zone}",
     "Change a zone's settings",
     "The updated zone.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={**_NO_ZONE, 422: "A setting is invalid."},
-    body=Body(_TYPES + "SettingsChange"),
+    body=Body(SettingsChange),
     parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -116,7 +135,7 @@ DELETE: Final = _zone_or_variant(
     "DELETE /v1/zones/{zone}",
     "Delete a zone and its records",
     "The zone was deleted.",
-    answer=_TYPES + "ZoneDeleted",
+    answer=ZoneDeleted,
     errors=_NO_ZONE,
     parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.ONE_CHANGE,
@@ -125,7 +144,7 @@ RECORDS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/records",
     "List a zone's records",
     "One page of records, in canonical order.",
-    answer=_TYPES + "RecordList",
+    answer=RecordList,
     errors={**_NO_ZONE, 422: "The name or type is invalid."},
     parameters=(
         _ONLY_NAME,
@@ -159,14 +178,14 @@ CHANGE: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/records",
     "Set, add and delete records atomically",
     "The changes were committed.",
-    answer=_TYPES + "RecordsChanged",
+    answer=RecordsChanged,
     errors={
         **_NO_ZONE,
         409: "An RRset differs from its `expected` value. `conflicts` lists the `name` and `type` of each "
         "such RRset. `now` is its current content, and `by` and `at_ms` say who last changed it and when.",
         **_RULES,
     },
-    body=Body(_TYPES + "RecordChanges"),
+    body=Body(RecordChanges),
     right=Permission.RECORDS,
     description="The `op` of a change is `set`, `add` or `delete`, as in "
     '`{"op": "set", "name": "www", "type": "A", "data": ["192.0.2.1"]}`. '
@@ -184,13 +203,13 @@ IMPORTS: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/import",
     "List a zone's running imports",
     "The progress of each import.",
-    answer=_TYPES + "ImportList",
+    answer=ImportList,
 )
 IMPORT: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/import",
     "Import a zone from a zone file or from another server",
     "The import is complete, and the zone has the new contents.",
-    answer=_TYPES + "ZoneImported",
+    answer=ZoneImported,
     errors={
         409: "The zone exists and `replace` is false, or the import was interrupted.",
         422: "The file can't be parsed, or records violate zone rules. `mistakes` lists the first 50 errors.",
@@ -231,13 +250,13 @@ MAKE_SECONDARY: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/primaries",
     "Create a secondary zone, or change its primaries",
     "The zone. The request performs the first transfer, unless the zone was already a secondary zone.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={
         409: "A primary zone with this name exists, and `replace` is false.",
         422: "Records violate zone rules. `mistakes` lists the first 50 errors.",
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
-    body=Body(_TYPES + "Primaries"),
+    body=Body(Primaries),
     parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
@@ -245,7 +264,7 @@ PROMOTE_SECONDARY: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/primaries",
     "Promote a secondary zone to a primary zone, so that it can be edited",
     "The updated zone.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={**_NO_ZONE, 422: "The zone is not a secondary zone."},
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
@@ -254,7 +273,7 @@ RETRANSFER: Final = _zone(
     "POST /v1/zones/{zone}/retransfer",
     "Transfer a secondary zone in full, whatever serial its primary has",
     "The zone, which now has the primary's records and serial.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={
         **_NO_ZONE,
         409: "The zone changed while the transfer was being stored.",
@@ -267,12 +286,12 @@ CONSUME_CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer",
     "Consume another server's catalog zone (RFC 9432), or change its primaries",
     "The catalog zone. Its members are transferred in the background, and `consumer` reports the progress.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={
         422: "The zone is a primary zone, or is not a valid catalog.",
         424: "The zone couldn't be transferred from any primary; `reason` explains why.",
     },
-    body=Body(_TYPES + "CatalogPrimaries"),
+    body=Body(CatalogPrimaries),
     parameters=(PUBLISH, IF_UNCHANGED),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
@@ -280,7 +299,7 @@ STOP_CONSUMING: Final = _cluster_wide_zone(
     "DELETE /v1/zones/{zone}/consumer",
     "Stop consuming a catalog zone",
     "The catalog zone. It and its members remain as secondary zones.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog."},
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
@@ -289,7 +308,7 @@ CONFIRM_REMOVALS: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/consumer/removals",
     "Confirm the removal of the zones that are held after leaving a consumed catalog",
     "The catalog zone. The held zones are deleted in the background.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={**_NO_ZONE, 422: "The zone is not a consumed catalog, or no removals are held."},
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.SEVERAL_CHANGES,
@@ -298,9 +317,9 @@ CATALOG: Final = _cluster_wide_zone(
     "POST /v1/zones/{zone}/catalog",
     "Create a catalog zone (RFC 9432), which lists all other zones for secondary servers",
     "The catalog zone. It is populated within a second.",
-    answer=_TYPES + "ZoneDetails",
+    answer=ZoneDetails,
     errors={409: "A catalog zone, or a zone with this name, already exists.", 422: "A setting is invalid."},
-    body=Body(_TYPES + "SettingsChange", required=False, empty=b'{"settings": {}}'),
+    body=Body(SettingsChange, required=False, empty=b'{"settings": {}}'),
     parameters=(PUBLISH,),
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
@@ -322,7 +341,7 @@ CHECK: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/check",
     "Check a zone for problems",
     "Violations of the current zone rules, and lint warnings.",
-    answer="aspen.zones.review.zone_check:ZoneChecked",
+    answer=ZoneChecked,
     errors=_NO_ZONE,
     parameters=(
         _ONLY_NAME,
@@ -337,7 +356,7 @@ HISTORY: Final = _zone_or_variant(
     "GET /v1/zones/{zone}/history",
     "List a zone's change history",
     "One page of changes, newest first.",
-    answer=_HISTORY + "ChangeList",
+    answer=ChangeList,
     errors=_NO_CHANGE,
     parameters=(
         Parameter("serial", "Return only the change with this serial, and include more of its records.", int),
@@ -359,14 +378,14 @@ UNDO: Final = _zone_or_variant(
     "POST /v1/zones/{zone}/undo",
     "Undo a change by applying its inverse as a new change",
     "The undo was committed.",
-    answer=_HISTORY + "Undone",
+    answer=Undone,
     errors={
         **_NO_CHANGE,
         409: "The change can't be undone. A later change modified the same RRset, or the history no longer "
         "has the records, or the change deleted a zone that has since been created again.",
         422: "The zone is read-only, or the restored records would violate a zone rule.",
     },
-    body=Body(_HISTORY + "Undo"),
+    body=Body(Undo),
     parameters=(PUBLISH,),
     response_bytes=limits.RESPONSE_PAGE_BYTES,  # It decodes the same entries as a read of the history.
     idempotency=Idempotency.ONE_CHANGE,
@@ -375,7 +394,7 @@ DNSSEC: Final = _zone(
     "GET /v1/zones/{zone}/dnssec",
     "Get a zone's DNSSEC status",
     "The signing state, the keys and the next step.",
-    answer=_ROUTES + "SigningStatus",
+    answer=SigningStatus,
     errors=_NO_ZONE,
     parameters=(CONSISTENCY,),
 )
@@ -383,9 +402,9 @@ SECURE: Final = _zone(
     "POST /v1/zones/{zone}/dnssec",
     "Sign a zone, or perform a step of a key rollover",
     "The step has completed.",
-    answer=_ROUTES + "SigningStatus",
+    answer=SigningStatus,
     errors={**_NO_ZONE, 422: "The step is not possible yet; `reason` explains what to do first."},
-    body=Body(_TYPES + "SigningStep"),
+    body=Body(SigningStep),
     description="The body names one of these steps. `secure` signs the zone and returns when it is fully "
     "signed. The zone is served and can be edited in the meantime. `resume` does the same with the keys "
     "of the deleted zone of that name, while the history has them. `rollover` publishes a new key. "
@@ -401,7 +420,7 @@ UNSECURE: Final = _zone(
     "DELETE /v1/zones/{zone}/dnssec",
     "Stop signing a zone",
     "The zone is unsigned, or will be once its parent has removed the DS record.",
-    answer=_ROUTES + "SigningStatus",
+    answer=SigningStatus,
     errors=_NO_ZONE,
     parameters=(
         Parameter(
@@ -418,7 +437,7 @@ SIGNING_KEYS: Final = _zone(
     "GET /v1/zones/{zone}/dnssec/keys",
     "List a zone's DNSSEC keys",
     "The keys. The list is empty if this cluster has never signed the zone.",
-    answer=_TYPES + "KeyList",
+    answer=KeyList,
     errors=_NO_ZONE,
     parameters=(CONSISTENCY, Parameter("private", "Include the private keys.", bool, default=False)),
 )
@@ -426,17 +445,16 @@ IMPORT_KEYS: Final = _zone(
     "POST /v1/zones/{zone}/dnssec/keys",
     "Import DNSSEC keys from another server",
     "The keys were stored, and will be used when the zone is signed.",
-    answer="aspen.zones.dnssec.admin:ImportedKeys",
+    answer=ImportedKeys,
     errors={**_NO_ZONE, 422: "The keys are not valid zone keys, or the zone is already signed."},
-    body=Body(_TYPES + "KeyImport"),
+    body=Body(KeyImport),
     idempotency=Idempotency.SEVERAL_CHANGES,
 )
-_DEFAULTS: Final = "aspen.zones.routes.defaults:Defaults"
 DEFAULTS: Final = _zones(
     "GET /v1/zone-defaults",
     "Get the default name servers for zones that are created through the PowerDNS API",
     "The default name servers.",
-    answer=_DEFAULTS,
+    answer=Defaults,
     errors={},
     parameters=(CONSISTENCY,),
 )
@@ -444,8 +462,8 @@ SET_DEFAULTS: Final = _zones(
     "PUT /v1/zone-defaults",
     "Set the default name servers for zones that are created through the PowerDNS API",
     "The defaults were stored.",
-    answer=_DEFAULTS,
-    body=Body(_DEFAULTS),
+    answer=Defaults,
+    body=Body(Defaults),
     repeatable=True,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -467,7 +485,7 @@ def dry_run_of(operation: Operation) -> Operation:
         is_dry_run=True,
         summary=f"Preview the effect of `{operation.route}`",
         response_description="The diff that the request would apply. Nothing was changed.",
-        answer=_TYPES + "DryRun",
+        answer=DryRun,
         status=200,
         response_bytes=operation.response_bytes or limits.RESPONSE_LISTING_BYTES,
         description="",
@@ -487,13 +505,13 @@ TSIG_KEYS: Final = _tsig(
     "GET /v1/tsig-keys",
     "List the TSIG keys, without their secrets",
     "The keys, sorted by name.",
-    answer=_KEY_TYPES + "TsigKeyList",
+    answer=TsigKeyList,
 )
 ADD_TSIG_KEY: Final = _tsig(
     "PUT /v1/tsig-keys/{name}",
     "Add a TSIG key",
     "The key was stored.",
-    answer=_KEY_TYPES + "KeyAdded",
+    answer=KeyAdded,
     returns_secret=True,
     errors={409: "A key with this name already exists."},
     parameters=(
@@ -501,11 +519,11 @@ ADD_TSIG_KEY: Final = _tsig(
         IF_UNCHANGED,
     ),
     body=Body(
-        _KEY_TYPES + "TsigKeyInput",
+        TsigKeyInput,
         max_bytes=limits.HTTP_CONTROL_BYTES,
         invalid="invalid TSIG key: expected `algorithm`, `secret` in base64, and `only` as a list of strings",
     ),
-    in_path=(_NAME,),
+    in_path=(KEY_NAME,),
     status=201,
     idempotency=Idempotency.ONE_CHANGE,
 )
@@ -513,14 +531,14 @@ VERIFY_TSIG_KEY: Final = _tsig(
     "POST /v1/tsig-keys/{name}/verify",
     "Check whether a TSIG key has a given algorithm and secret",
     "The result. Nothing was changed.",
-    answer=_KEY_TYPES + "KeyVerified",
+    answer=KeyVerified,
     errors={404: "No key has this name."},
     body=Body(
-        _KEY_TYPES + "KeyCandidate",
+        KeyCandidate,
         max_bytes=limits.HTTP_CONTROL_BYTES,
         invalid="invalid TSIG key: expected `algorithm`, and `secret` in base64",
     ),
-    in_path=(_NAME,),
+    in_path=(KEY_NAME,),
     repeatable=True,
     idempotency=Exempt.NO_CHANGE,
 )
@@ -528,9 +546,9 @@ REMOVE_TSIG_KEY: Final = _tsig(
     "DELETE /v1/tsig-keys/{name}",
     "Remove a TSIG key",
     "The key was removed.",
-    answer=_KEY_TYPES + "KeyRemoved",
+    answer=KeyRemoved,
     errors={404: "No key has this name."},
-    in_path=(_NAME,),
+    in_path=(KEY_NAME,),
     parameters=(IF_UNCHANGED,),
     idempotency=Idempotency.ONE_CHANGE,
 )

@@ -25,7 +25,7 @@ from aspen.http.audit_notes import record_note
 from aspen.http.server.exchange import Request
 from aspen.http.server.reply import Reply
 from aspen.http.server.request import bad_query, unquote_text
-from aspen.http.server.routing import Call, Router
+from aspen.http.server.routing import Call, PathReaders, Router
 from aspen.http.server.service import StreamSignal
 from aspen.http.server.stall_guard import StallGuard
 from aspen.http.server.streams import streaming
@@ -101,15 +101,18 @@ class ServiceRoutes:
         """
 
     def add_routes(self, router: Router) -> None:
+        readers: PathReaders = {operations.SERVICE: unquote_text, operations.INSTANCE: parse_instance_path}
         router.add(
             {
                 operations.LIST: self.list_services,
                 operations.TARGETS: self.targets,
                 operations.DRAIN: self.drain,
-            }
+            },
+            readers,
         )
         router.add(
-            {operations.SHOW: self.show, operations.REGISTER: self.register, operations.REMOVE: self.remove}
+            {operations.SHOW: self.show, operations.REGISTER: self.register, operations.REMOVE: self.remove},
+            readers,
         )
 
     async def list_services(self, call: Call) -> registry.ServiceList:

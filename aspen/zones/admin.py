@@ -12,25 +12,26 @@ from typing import Any, NamedTuple, TypedDict
 
 import msgspec
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import NewZone, RecordChange, apex_from_text
+from aspen.dns.zones.record_input import apex_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import Kind, NewZone, RecordChange, ZoneSettings
+from aspen.operations.zone_types import AliasLookup, Change, PtrOffer
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import Author, ZoneResult
-from aspen.state.zones.history import Entry, Kind
+from aspen.state.zones.history import Entry
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.reader import TYPE as ALIAS
-from aspen.zones.aliases.reader import Aliases, AliasLookup
+from aspen.zones.aliases.reader import Aliases
 from aspen.zones.bulk.copying import copy_zone
-from aspen.zones.bulk.ptr import PtrOffer, PtrRecords
+from aspen.zones.bulk.ptr import PtrRecords
 from aspen.zones.draft.draft import PermissionCheck, ZoneDraft
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.edit.expected import Change, check_expected
+from aspen.zones.edit.expected import check_expected
 from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.history.undo import resume_undo, undo

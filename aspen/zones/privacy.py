@@ -42,9 +42,9 @@ from aspen.dns.zones.export_marker import ACL_MARKER, marked_views
 from aspen.dns.zones.update_rules import has_self_rule
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError, with_advice
 from aspen.http.permissions import zone_resource
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.audit.actor import actor_may_read, may_publish
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.commands import ChangeKind, RecordUpdate

@@ -4,7 +4,6 @@ import inspect
 import re
 import subprocess
 import sys
-from pkgutil import resolve_name
 from typing import get_overloads
 
 import msgspec
@@ -14,6 +13,7 @@ from aspen.client import Client, NodeClient, responses
 from aspen.client import zones as client_module
 from aspen.client.zones import DryRunZones, NodeZones
 from aspen.errors import ClientCompareFailed
+from aspen.operations import kv_responses, kv_types
 from tests.support.cli.documented import ROOT
 from tests.support.real_node import node_in_thread, url_of
 
@@ -26,7 +26,7 @@ def test_methods_are_annotated_with_the_response_of_their_operation():
         for module, operation in re.findall(r"[(\[]\s*(zones|bulk|reverse|views)\.([A-Z_]+)\b", source):
             answer = getattr(getattr(client_module, module), operation).answer
             if annotated:
-                assert resolve_name(answer).__qualname__ in annotated, name
+                assert answer.__qualname__ in annotated, name
                 checked.add(name)
     assert checked >= {"show", "pages", "import_zone", "replace_address", "set_view"}
 
@@ -44,7 +44,7 @@ def test_no_method_returns_untyped_json(client):
 
 
 def generated_name(declared):
-    return resolve_name(declared).__qualname__.removeprefix("_")
+    return declared.__qualname__.removeprefix("_")
 
 
 def test_admin_methods_use_the_types_of_their_operation():
@@ -72,15 +72,15 @@ def test_admin_methods_use_the_types_of_their_operation():
     ],
 )
 def test_key_value_responses_have_the_fields_that_clients_decode(sent, decoded):
-    sent_fields = resolve_name(f"aspen.kv.responses:{sent}").__struct_fields__
-    decoded_fields = resolve_name(f"aspen.operations.kv_types:{decoded}").__struct_fields__
+    sent_fields = getattr(kv_responses, sent).__struct_fields__
+    decoded_fields = getattr(kv_types, decoded).__struct_fields__
     assert set(sent_fields) == set(decoded_fields)
 
 
 def test_both_kinds_of_watch_events_are_decoded_as_changes():
-    changes = resolve_name("aspen.kv.responses:ChangesEvent").__struct_fields__
-    progress = resolve_name("aspen.kv.responses:ProgressEvent").__struct_fields__
-    decoded = resolve_name("aspen.operations.kv_types:Changes").__struct_fields__
+    changes = kv_responses.ChangesEvent.__struct_fields__
+    progress = kv_responses.ProgressEvent.__struct_fields__
+    decoded = kv_types.Changes.__struct_fields__
     assert set(decoded) == {*changes, "stalled"}
     assert set(progress) & set(decoded) == {"revision", "stalled"}
 

@@ -10,8 +10,8 @@ from aspen.dns.answer.views import Subnet, ViewTable
 from aspen.dns.zones.acl import Acl
 from aspen.dns.zones.audience import audience
 from aspen.dns.zones.views import ViewDefinition, normalize_view
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
+from aspen.operations.zone_data import ZoneSettings
 from tests.support.tiers import seeds
 
 # The first and last addresses of each family are where the two meet on the number line.

@@ -22,9 +22,9 @@ import pytest
 from aspen.base.limits import DNSSEC_SIGNATURE_S
 from aspen.dns.dnssec.key_files import private_file, read_key
 from aspen.dns.dnssec.records import DNSKEY, GENERATED_TYPES, NSEC3
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.zones.commands import ZoneSignedDiff, ZoneStatus
 from tests.support.dns.answerer import TRANSPORTS, query_of, unsigned
 from tests.support.dns.knot_peer import knot_serving, sections_of

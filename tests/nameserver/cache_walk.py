@@ -16,9 +16,9 @@ import dns.rdatatype
 from dns.edns import ECSOption
 
 from aspen.base.z32 import encode_key
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import COMPACT_OK, DNSSEC_OK, OPT, option
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.packets.commands import PacketDelete
 from aspen.state.settings import SettingDelete, SettingPut

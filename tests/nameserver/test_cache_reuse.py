@@ -16,7 +16,7 @@ from dns.edns import ECSOption, GenericOption
 
 from aspen.base import limits
 from aspen.base.z32 import encode_key
-from aspen.dns.dnssec.rollover import PolicyChange
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.kv.commands import KvSet
 from aspen.state.settings import SettingPut
 from tests.nameserver.cache_site import Site

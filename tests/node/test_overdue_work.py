@@ -4,8 +4,8 @@ import pytest
 
 from aspen.api import AddLearnerRequest, CheckClient, CheckConfig, ClusterNode, RaftControlClient
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.record_input import NewZone, RecordChange
 from aspen.node import bootstrap_node
+from aspen.operations.zone_data import NewZone, RecordChange
 from aspen.state.zones.commands import ZoneSecondaryStatus, ZoneTrimHistory
 from tests.support.cli.listeners import listening
 from tests.support.dns.scripted_primary import SOA, answer_with, scripted

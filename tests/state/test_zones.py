@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from aspen.base.limits import LMDB_KEY_BYTES, ZONE_CHANGES, ZONE_STAGE_MS
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.state_hash import hash_state
 from aspen.state.store.environment import STATE_TABLES, Store
 from aspen.state.zones import commands as c

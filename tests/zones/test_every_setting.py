@@ -6,7 +6,7 @@ import re
 import msgspec
 import pytest
 
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from tests.support import REPOSITORY
 from tests.support.cli.runner import aspen
 from tests.support.real_node import node_in_thread, url_of

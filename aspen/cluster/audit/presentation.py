@@ -20,10 +20,10 @@ from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, WHOLE_NAME, hidden_type
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Caller
 from aspen.operations.audit import AuditEntry, AuditKind
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.audit.commands import DNSSEC, MEMBER, RECORDS, ZONE, ZONE_SETTINGS
 from aspen.state.audit.purpose import COPY, PURPOSE, UNDO
 from aspen.state.audit.table import Entry, EntryHeader, ZoneConfig, ZoneEffect

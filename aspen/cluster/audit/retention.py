@@ -15,11 +15,11 @@ from collections.abc import Iterable
 from typing import ClassVar, Final, NamedTuple
 
 from aspen.base import limits
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.commands import RECORDS, Actor, AuditTrim
 from aspen.state.audit.table import AuditTable, EntryHeader, decode_header, stored_size
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import ChangeChannel
 
 _ADMIN_SOURCES: Final = frozenset({ChangeChannel.HTTP.value, ChangeChannel.PYTHON.value})
 

@@ -12,13 +12,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from aspen.base.limits import VIEWS
+from aspen.operations.zone_data import Kind
 from aspen.state.audit.commands import RECORDS, ZONE, Note
 from aspen.state.audit.purpose import PURPOSE, purpose_of
 from aspen.state.audit.table import AuditTable, EntryHeader
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.change import ZoneChange
 from aspen.state.zones.commands import ZoneDelete, ZoneRestore
-from aspen.state.zones.history import HistoryTable, Kind
+from aspen.state.zones.history import HistoryTable
 from aspen.state.zones.tables import ZoneTables
 
 VARIANT: Final = "variant"

@@ -28,7 +28,8 @@ class NotificationRoutes:
                 notifications.ADD_DESTINATION: self.add,
                 notifications.REMOVE_DESTINATION: self.remove,
                 notifications.TEST_DESTINATION: self.test,
-            }
+            },
+            {notifications.DESTINATION_NAME: notifications.check_name},
         )
 
     async def show_all(self, call: Call) -> DestinationList:

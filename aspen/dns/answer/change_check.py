@@ -18,7 +18,6 @@ from typing import Final
 
 from aspen.dns.answer.zone_check import (
     TARGET_OFFSETS,
-    ZoneFinding,
     check_expire,
     check_spf_allows_sending,
     check_zone,
@@ -29,6 +28,7 @@ from aspen.dns.text.lint_types import NULL_MX
 from aspen.dns.wire.message import DNAME, MX, NS
 from aspen.dns.wire.name import ancestor_offsets, label_offsets
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader, canonical_order
+from aspen.operations.findings import ZoneFinding
 
 _NAMES_PER_STEP: Final = 32
 """Scanning this many names takes about as long as checking one."""

@@ -71,17 +71,9 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, ancestor_at, to_records
 from aspen.dns.zones.acl import parse_query_acl
 from aspen.dns.zones.audience import audience, may_query
-from aspen.dns.zones.zone import (
-    WILDCARD,
-    Consistency,
-    Node,
-    SearchableZone,
-    SignedZone,
-    ZoneReader,
-    Zones,
-    negative_ttl,
-)
+from aspen.dns.zones.zone import WILDCARD, Node, SearchableZone, SignedZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import IdentityError
+from aspen.operations.zone_data import Consistency
 
 __all__ = ["AnswerContext", "DnsSettings", "PacketLocation", "find_in_packet", "locate", "resolve", "search"]
 

@@ -20,8 +20,9 @@ from aspen.dns.answer.settings import DnsSettings
 from aspen.dns.wire.message import AAAA, CLASS_IN, NS, SOA, A
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, ZoneSettings, negative_ttl
+from aspen.dns.zones.zone import MemoryZone, ZoneReader, Zones, negative_ttl
 from aspen.errors import ConfigError, DnsWireError
+from aspen.operations.zone_data import ZoneSettings
 
 DEFAULT_NAMESERVER: Final = "ns1"
 """The label of an origin's nameserver. `cluster_records` gives this name the addresses of the members."""

@@ -101,8 +101,9 @@ from aspen.dns.wire.name import HEADER_BYTES, ROOT
 from aspen.dns.wire.question_name import QuestionName
 from aspen.dns.wire.rdata import COMPRESSIBLE
 from aspen.dns.wire.writer import RECORD_OVERHEAD_BYTES, Records, ReplyWriter
-from aspen.dns.zones.zone import Consistency, seconds_until_expiry
+from aspen.dns.zones.zone import seconds_until_expiry
 from aspen.errors import CannotSign, DnsWireError, NetworkError
+from aspen.operations.zone_data import Consistency
 
 __all__ = ["AnswerContext", "DnsTransport", "Reply", "answer", "servfail", "size_limit"]
 

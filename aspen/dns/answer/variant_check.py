@@ -11,7 +11,7 @@ from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from aspen.base.networks import is_negated
-from aspen.dns.answer.zone_check import TARGET_OFFSETS, ZoneFinding
+from aspen.dns.answer.zone_check import TARGET_OFFSETS
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, HTTPS, NS, SVCB, A
 from aspen.dns.wire.name import ROOT, name_to_text, skip_name
@@ -26,6 +26,7 @@ from aspen.dns.zones.variants import (
     redirects,
 )
 from aspen.dns.zones.zone import Node, ZoneReader
+from aspen.operations.findings import ZoneFinding
 
 _OTHER_ADDRESS_TYPE: Final = {A: AAAA, AAAA: A}
 _ADDRESS_HINT: Final = re.compile(r" ipv[46]hint=")

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -39,7 +39,8 @@ from aspen.dns.zones.entry_checks import (
 )
 from aspen.dns.zones.rules import ZoneRecord, check_delegation, check_node, check_target
 from aspen.dns.zones.zone import WILDCARD, Node, ZoneReader
-from aspen.errors import Message, ZoneRuleError
+from aspen.errors import ZoneRuleError
+from aspen.operations.findings import Fix, Level, ZoneFinding
 
 # A zone check finds CNAME loops of up to this many names.
 _ZONE_CHECK_CNAMES: Final = 16
@@ -48,8 +49,6 @@ _ZONE_CHECK_DATA_CHARS: Final = 120
 # A check caches the address lookups of this many host names.
 _ZONE_CHECK_TARGETS: Final = 4_096
 
-
-Level = Literal["problem", "warning"]
 
 _REPEATED_APEX: Final = "ends in the zone's name twice: is a trailing dot missing?"
 _NO_SUCH_NAME: Final = "there is no such name in this zone: is a trailing dot missing?"
@@ -78,46 +77,6 @@ _TYPES_AT_DELEGATION: Final = _GLUE_TYPES | DNSSEC_TYPES | {NS, DS, DNAME}
 """The types that aren't reported as hidden by a delegation at their name. DNAME has a rule of its own."""
 _SPF_FOR_MAIL_SERVERS: Final = '"v=spf1 mx -all"'
 _ALIAS_MODE_PRIORITY: Final = bytes(2)
-
-
-class Fix(msgspec.Struct, frozen=True):
-    """A change to the RRset of a finding that would resolve the finding."""
-
-    label: str
-    """What the change does, as a short imperative."""
-    remove: tuple[str, ...]
-    """The data of the records to remove."""
-    add: tuple[str, ...] = ()
-
-
-class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A problem or warning about a name, or about its records of one type."""
-
-    level: Level
-    name: str
-    """The fully qualified owner name."""
-    type: str
-    """The record type, or empty if the finding concerns the name as a whole."""
-    rule: str
-    """A short, machine-readable identifier of the check."""
-    reason: str
-    fix: Fix | None = None
-    summary: str = ""
-    """`reason` without `data` and without the advice for the command line."""
-    data: str = ""
-    """The record's data, possibly shortened, if the finding concerns a single record."""
-    target: str = ""
-    """The name that the record points to, if the finding is that it doesn't exist or has no address."""
-    zone: str = ""
-    """The zone or variant, if a change to another one has caused the finding."""
-
-    def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
-
-    @property
-    def message(self) -> Message:
-        """Both texts, each starting with `data` if there is any."""
-        return Message(self.reason, f"{self.data}: {self.summary}" if self.data else self.summary)
 
 
 def check_zone(zone: ZoneReader, single_name: bytes | None = None) -> Iterator[ZoneFinding | None]:

@@ -6,9 +6,9 @@ and other versions read it too, so these phrases are part of the stored format a
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
-ParentProblem = Literal["", "no-servers", "unreachable", "no-ds", "foreign-ds", "obsolete-ds"]
+from aspen.operations.zone_data import ParentProblem
 
 UNKNOWN_SERVERS: Final = "its servers"
 """Takes the place of the server's name if the parent zone's servers can't be found."""

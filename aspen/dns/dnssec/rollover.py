@@ -37,7 +37,7 @@ from __future__ import annotations
 import datetime
 from collections.abc import Collection
 from enum import IntEnum
-from typing import Annotated, Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -48,6 +48,7 @@ from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, KEY_TYPES, RRSIG, rrs
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, make_rrset
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import PolicyChange
 
 
 class Stage(IntEnum):
@@ -144,51 +145,27 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     zsk_lifetime_s: int = 0
 
 
-_NSEC3PARAM_CHARS: Final = 600  # The salt has up to 255 bytes, in hexadecimal.
-_Lifetime = Annotated[int, msgspec.Meta(ge=0, le=limits.DNSSEC_LIFETIME_MAX_S)]
+def changed_policy(change: PolicyChange, before: KeyPolicy) -> KeyPolicy:
+    """Return the policy `before` with the change applied. Raises `ZoneError.RuleBroken`."""
+    values = {name: getattr(change, name) for name in KeyPolicy.__struct_fields__}
+    changes = {name: value for name, value in values.items() if value is not None}
+    lifetimes_s = filter(None, (change.ksk_lifetime_s, change.zsk_lifetime_s))  # Skip None and 0.
+    if any(lifetime_s < limits.DNSSEC_LIFETIME_MIN_S for lifetime_s in lifetimes_s):
+        days = limits.DNSSEC_LIFETIME_MIN_S // 86_400
+        raise ZoneError.RuleBroken(
+            f"a key's lifetime must be at least {days} days, or 0 for no limit", rule="lifetime"
+        )
+    return msgspec.structs.replace(before, **changes)
 
 
-class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change to a zone's DNSSEC policy. Omitted fields keep their current value."""
-
-    algorithm: Literal[13, 15] | None = None
-    """The signing algorithm: 13 (ECDSAP256SHA256, the default) or 15 (ED25519)."""
-    single_type_signing: bool | None = None
-    """Whether to use one combined key (CSK, the default) instead of a separate KSK and ZSK."""
-    ksk_lifetime_s: _Lifetime | None = None
-    """The age at which a KSK or CSK is rolled over automatically. 0 means never."""
-    zsk_lifetime_s: _Lifetime | None = None
-    parents: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.DNSSEC_PARENT_SERVERS)] | None = None
-    """The parent zone's servers to query for the DS, as `host:port`. If empty, they are looked up in DNS."""
-    denial: Literal["nsec", "nsec3"] | None = None
-    """How the zone proves that a name doesn't exist. With `nsec`, the default, its names can be listed."""
-    nsec3param: Annotated[str, msgspec.Meta(max_length=_NSEC3PARAM_CHARS)] | None = None
-    """The parameters of NSEC3, as in an NSEC3PARAM record. They imply `nsec3`. The default is `1 0 0 -`."""
-
-    @property
-    def asks_for_nsec3(self) -> bool:
-        return self.denial == "nsec3" or self.nsec3param is not None
-
-    def apply_to(self, before: KeyPolicy) -> KeyPolicy:
-        """Return the policy `before` with this change applied. Raises `ZoneError.RuleBroken`."""
-        values = {name: getattr(self, name) for name in KeyPolicy.__struct_fields__}
-        changes = {name: value for name, value in values.items() if value is not None}
-        lifetimes_s = filter(None, (self.ksk_lifetime_s, self.zsk_lifetime_s))  # Skip None and 0.
-        if any(lifetime_s < limits.DNSSEC_LIFETIME_MIN_S for lifetime_s in lifetimes_s):
-            days = limits.DNSSEC_LIFETIME_MIN_S // 86_400
-            raise ZoneError.RuleBroken(
-                f"a key's lifetime must be at least {days} days, or 0 for no limit", rule="lifetime"
-            )
-        return msgspec.structs.replace(before, **changes)
-
-    def target_key_types(self, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
-        """Return the role and algorithm of each key that the zone should have, given its current `keys`."""
-        algorithm: int = self.algorithm or max([key.algorithm for key in keys], default=ECDSAP256SHA256)
-        single = self.single_type_signing
-        if single is None:
-            single = all(key.role is Role.CSK for key in keys)
-        roles = (Role.CSK,) if single else (Role.KSK, Role.ZSK)
-        return {(role, algorithm) for role in roles}
+def target_key_types(change: PolicyChange, keys: Collection[StoredKey]) -> set[tuple[Role, int]]:
+    """Return the role and algorithm of each key that the zone should have, given its current `keys`."""
+    algorithm: int = change.algorithm or max([key.algorithm for key in keys], default=ECDSAP256SHA256)
+    single = change.single_type_signing
+    if single is None:
+        single = all(key.role is Role.CSK for key in keys)
+    roles = (Role.CSK,) if single else (Role.KSK, Role.ZSK)
+    return {(role, algorithm) for role in roles}
 
 
 def format_utc_time(at_s: int) -> str:

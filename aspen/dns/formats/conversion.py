@@ -18,11 +18,10 @@ from aspen.dns.text.tokens import parse_name, strip_origin_label
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, ALIAS, CNAME, A
 from aspen.dns.wire.name import label_offsets, name_to_text, relative_to
-from aspen.dns.zones.annotation import Comment
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import InputError, MasterFileError, ZoneRuleError
+from aspen.operations.zone_data import Comment, RecordChange
 
 # A warning about such a file lists this many of the names that it applies to, and only counts the rest.
 _CONVERTED_WARNING_NAMES: Final = 10

@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from aspen.dns.formats import cloudflare, route53, technitium, tinydns, windows
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.annotation import Comment, comment_from_text
+from aspen.dns.zones.annotation import comment_from_text
 from aspen.errors import Message
+from aspen.operations.zone_data import Comment
 
 
 class ForeignAlias(NamedTuple):

@@ -34,10 +34,8 @@ from aspen.dns.text.svcb import SVCB_TYPES, remove_automatic_hints
 from aspen.dns.text.tokens import parse_name, parse_ttl, split_words, strip_origin_label, tokenize
 from aspen.dns.wire.message import ALIAS, NS, PTR, SOA, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMarks
 from aspen.dns.zones.export_marker import MARKER_PREFIX
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import (
     ALIAS_PREFIX,
@@ -47,6 +45,7 @@ from aspen.dns.zones.zone_file import (
     ZoneFileRecord,
 )
 from aspen.errors import InputError, MasterFileError, Message, ZoneRuleError
+from aspen.operations.zone_data import Comment, RecordChange
 
 _NOT_UTF8: Final = re.compile(r"[\udc80-\udcff]")
 """Matches what the decoder makes of a byte that isn't valid UTF-8."""

@@ -19,14 +19,13 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-import msgspec
-
 from aspen.base.limits import ZONE_ACLS_CACHED
 from aspen.base.networks import ALL_NETWORKS, Networks, has_only_negations, is_negated
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
+from aspen.operations.findings import AclWarning
+from aspen.operations.zone_data import ZoneSettings
 
 OPEN_UPDATES: Final = "open-updates"
 ADDRESS_OR_KEY: Final = "address-or-key"
@@ -125,18 +124,6 @@ def _covers_internet(networks: Networks) -> bool:
         2 * networks.intersection(space).address_count() > space.address_count()
         for space in (_ALL_IPV4, _GLOBAL_IPV6)
     )
-
-
-class AclWarning(msgspec.Struct, frozen=True):
-    """A warning about a setting that probably allows more than the operator intended."""
-
-    setting: str
-    """It is empty for a finding of the zone check."""
-    rule: str
-    """`open-updates`, `address-or-key`, or the rule of a finding."""
-    reason: str
-    summary: str = ""
-    """`reason` without the names that the settings have in the API and on the command line."""
 
 
 class _AccessLists(NamedTuple):

@@ -24,24 +24,14 @@ from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.errors import InputError
+from aspen.operations.zone_data import MAX_TIMESTAMP_S, Comment
 
 ANNOTATION: Final = ALIAS << 1
 """The flag that turns a record type into the type of its annotation."""
-MAX_TIMESTAMP_S: Final = (1 << 63) - 1
 FINGERPRINT_BYTES: Final = 16
 _RECORD_ID_BYTES: Final = 8
 _DETAILS_MARKER: Final = ";aspen {"
 """In a zone file, this starts the JSON object with the parts of a comment that plain text can't express."""
-
-
-class Comment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A comment on an RRset."""
-
-    content: str
-    account: str = ""
-    """Who wrote the comment, according to the client."""
-    modified_at: Annotated[int, msgspec.Meta(ge=0, le=MAX_TIMESTAMP_S)] = 0
-    """When the comment was written, in Unix seconds, according to the client. It is 0 if unknown."""
 
 
 class StoredComment(msgspec.Struct, frozen=True, array_like=True):

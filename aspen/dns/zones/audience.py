@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 from aspen.base.networks import EVERY_ADDRESS, NO_ADDRESS, Networks, networks
 from aspen.dns.zones.acl import is_allowed, is_query_allowed, parse_query_acl
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneReader, ZoneSettings
+from aspen.dns.zones.zone import ZoneReader
+from aspen.operations.zone_data import ZoneSettings
 
 
 class Audience(NamedTuple):

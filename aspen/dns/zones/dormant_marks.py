@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 
 from aspen.base import limits
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.errors import InputError, MasterFileError, ZoneError
+from aspen.operations.findings import ImportRemark
 
 DORMANT_MARKER: Final = ";aspen-dormant"
 _USAGE: Final = f"{DORMANT_MARKER} needs the name of a zone, and an ALIAS on the next line"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from aspen.dns.zones.acl import parse_query_acl
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 
 MARKER_PREFIX: Final = ";aspen-view "
 ACL_MARKER: Final = MARKER_PREFIX + "by query ACL"

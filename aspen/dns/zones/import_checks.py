@@ -13,11 +13,11 @@ from aspen.dns.text.lint import lint_record
 from aspen.dns.wire.message import DNAME, NS, PTR, SOA
 from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, split_labels
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, REVERSE_SUFFIX, SIGNED, ZONEMD, check_placement
-from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, Message, ZoneError, ZoneRuleError, with_advice
+from aspen.operations.findings import ImportRemark
 
 # An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
 _DNSSEC_PREVIOUS_KEYS: Final = 32

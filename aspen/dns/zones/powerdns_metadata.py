@@ -22,8 +22,8 @@ from aspen.base.networks import Networks, exclusions_error
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.dns.wire.notification import parse_target
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError
+from aspen.operations.zone_data import ZoneSettings
 
 Metadata = Mapping[str, Sequence[str]]
 """The values of each kind of metadata."""

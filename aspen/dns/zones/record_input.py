@@ -20,13 +20,13 @@ from aspen.dns.wire.message import ALIAS, NS, SOA
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import Acl, parse_query_acl
-from aspen.dns.zones.annotation import MAX_TIMESTAMP_S, Comment, record_id, record_key
+from aspen.dns.zones.annotation import record_id, record_key
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.rules import ZoneRecord, check_apex, check_record
 from aspen.dns.zones.update_rules import normalize_self_rule
 from aspen.dns.zones.variant_name import ZoneName, check_view_name, split_view
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError, InputError, Message, ZoneError, ZoneRuleError
+from aspen.operations.zone_data import MAX_TIMESTAMP_S, Comment, NewZone, RecordChange, ZoneSettings
 
 SYNTAX: Final = "syntax"
 """The name of the rule for records that can't be parsed."""
@@ -36,66 +36,6 @@ _TYPES_WITH_SEVERAL_FORMATS: Final = frozenset(
     map(type_number, ("DS", "CDS", "DLV", "SSHFP", "TLSA", "SMIMEA", "ZONEMD", "SVCB", "HTTPS", "LOC"))
 )
 """The PowerDNS API has its own default format for these types, so their verbatim text is always stored."""
-
-
-class RecordSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """All records of one name and type."""
-
-    name: str
-    type: str
-    ttl: int
-    data: tuple[str, ...]
-    comments: tuple[Comment, ...] = ()
-    disabled: tuple[str, ...] = ()
-    """The data of the records that are stored but not served."""
-
-
-class RecordChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A change to the records of one name.
-
-    `set` replaces all records with the name and type, and `add` adds to them. `delete` removes the records
-    with the given data. If `data` is omitted, it removes the whole RRset. If `type` is omitted too, it
-    removes all records of the name. Deleting a whole RRset also deletes its comments and disabled records.
-
-    `disable` stops serving the records with the given data, or the whole RRset, and `enable` serves them
-    again. `comment` changes only `comments`.
-
-    In a variant, `reset` discards what the variant has for the type, or for the whole name if `type` is
-    omitted, so that the view follows the zone again. The same batch can't also change that name.
-    """
-
-    op: Literal["set", "add", "delete", "comment", "disable", "enable", "reset"]
-    name: str
-    type: str | None = None
-    data: tuple[str, ...] = ()
-    """Record data in zone file syntax. The text of TXT, SPF and CAA records needs no quotes."""
-    ttl: int | None = None
-    """The TTL in seconds. If it is omitted, an existing RRset keeps its TTL, and a new one gets the zone's
-    default."""
-    comments: tuple[Comment, ...] | None = None
-    """Replaces the RRset's comments. If it is omitted, they are kept."""
-    disabled: tuple[str, ...] | None = None
-    """The data of records that are stored but not served. `set` replaces the RRset's disabled records, and
-    `add` adds to them. If it is omitted, they are kept."""
-    verbatim: bool = False
-    """If true, `set` and `add` also store the text of each record. The HTTP API returns it in `as_sent`.
-    If a `set` has a comment for each record of `data` and then `disabled`, each stays with its record."""
-
-
-class NewZone(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A zone to create, with its initial records."""
-
-    name: str
-    nameservers: tuple[str, ...]
-    """The zone's name servers. At least one is required, and the first becomes the SOA's MNAME."""
-    responsible: str = ""
-    """The SOA's RNAME: an email address written as a domain name. Defaults to `hostmaster` in the zone."""
-    ttl: int | None = None
-    """The TTL of the SOA and NS records."""
-    records: tuple[RecordSet, ...] = ()
-    settings: ZoneSettings = ZoneSettings()
-    negative_ttl_s: int = DNS_NEGATIVE_TTL_S
-    """The SOA's MINIMUM, which limits how long resolvers cache that a name or type doesn't exist."""
 
 
 def _to_zone_error(error: InputError, record: str = "", rule: str = SYNTAX, field: str = "") -> ZoneError:

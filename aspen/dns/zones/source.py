@@ -7,12 +7,10 @@ nodes of this module, an ALIAS is an RRset like any other.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
-from aspen.base.limits import TTL_MAX_S
 from aspen.dns.text.presentation import format_rdata, parse_rdata, type_name, type_number
 from aspen.dns.text.tokens import split_words
 from aspen.dns.wire.message import ALIAS, CNAME, NS, SOA
@@ -21,7 +19,6 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import (
     ANNOTATION,
     Annotation,
-    Comment,
     StoredComment,
     annotated_type,
     is_annotation,
@@ -33,40 +30,13 @@ from aspen.dns.zones.rules import check_node
 from aspen.dns.zones.variants import ABSENT, hidden_types, is_valid_mark, with_marks
 from aspen.dns.zones.zone import Node, make_rrset
 from aspen.errors import ZoneRuleError
+from aspen.operations.zone_data import RRsetKey, SourceComment, SourceRRset
 
 _APEX_KEY_TYPES: Final = frozenset(map(type_number, ("DNSKEY", "CDS", "CDNSKEY")))
 
-RRsetKey = tuple[str, str]
-"""An absolute name and a type."""
 
-
-class SourceComment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    comment: Comment
-    record: str = ""
-    """The data of the record beside which the comment was written."""
-
-
-class SourceRRset(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """What users have written for one absolute name and type. Record data is in zone file syntax."""
-
-    name: str
-    type: str
-    ttl: Annotated[int, msgspec.Meta(ge=0, le=TTL_MAX_S)]
-    data: tuple[str, ...] = ()
-    disabled: tuple[str, ...] = ()
-    comments: tuple[SourceComment, ...] = ()
-    dormant: tuple[str, ...] = ()
-    """For an ALIAS, the private zones on the way to its target whose addresses it may not publish."""
-    approved: tuple[str, ...] = ()
-    """For an ALIAS, the other zones whose addresses it may publish. Only the cluster sets this."""
-
-    @property
-    def key(self) -> RRsetKey:
-        return self.name, self.type
-
-    @property
-    def rrtype(self) -> int:
-        return ALIAS if self.type == "ALIAS" else type_number(self.type)
+def rrtype_of(rrset: SourceRRset) -> int:
+    return ALIAS if rrset.type == "ALIAS" else type_number(rrset.type)
 
 
 RRsets = Mapping[RRsetKey, SourceRRset]
@@ -139,7 +109,7 @@ def to_node(rrsets: Iterable[SourceRRset]) -> dict[int, RRset]:
     """Parse the RRsets of one name. Raises `InputError`."""
     node = {}
     for rrset in rrsets:
-        rrtype = rrset.rrtype
+        rrtype = rrtype_of(rrset)
         syntax = CNAME if rrtype == ALIAS else rrtype
         texts = (*rrset.data, *rrset.disabled)
         rdatas = {text: parse_rdata(syntax, split_words(text), ROOT, stored=True) for text in texts}

@@ -10,8 +10,8 @@ from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.update_rules import keys_named_by_self_rules, normalize_rule
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, FieldError, InputError, Message
+from aspen.operations.zone_data import ZoneSettings
 
 SHORT_SECRET_WARNING: Final = (
     f"the secret is shorter than {TSIG_SECRET_MIN_BYTES} bytes, so someone who captures a signed message may "

@@ -19,8 +19,8 @@ from aspen.base.limits import TSIG_KEY_RULES
 from aspen.dns.text.presentation import type_number
 from aspen.dns.wire.message import ANY, NS, SOA
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import DnsWireError, InputError
+from aspen.operations.zone_data import ZoneSettings
 
 _WILDCARD_LABEL = b"\x01*"
 _ANY_NAME = _WILDCARD_LABEL + ROOT

@@ -23,7 +23,6 @@ In this module, `base` is a name's node in the zone, and `own` is its node in th
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from enum import StrEnum
 from heapq import merge
 from itertools import groupby
 from typing import Final
@@ -35,6 +34,7 @@ from aspen.dns.wire.name import ancestor_offsets, relative_to
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, annotated_type, is_annotation
 from aspen.dns.zones.zone import Node, canonical_order
+from aspen.operations.zone_data import RRsetState
 
 ABSENT: Final = 65_411
 """The type of absent marks, from the range for private use (RFC 6895 §3.1)."""
@@ -47,15 +47,6 @@ _ALIAS_TYPES: Final = (A, AAAA)
 
 Walk = Iterable[tuple[bytes, Node]]
 """(owner, node) pairs in canonical order."""
-
-
-class RRsetState(StrEnum):
-    """How an RRset in a view relates to the zone."""
-
-    INHERITED = "inherited"
-    OVERRIDDEN = "overridden"
-    ADDED = "added"
-    HIDDEN = "hidden"
 
 
 def hidden_type(mark: bytes) -> int:

@@ -9,16 +9,10 @@ from typing import Final, Literal, NamedTuple
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.annotation import (
-    ANNOTATION,
-    Comment,
-    annotated_type,
-    comment_to_text,
-    read_annotation,
-    record_id,
-)
+from aspen.dns.zones.annotation import ANNOTATION, annotated_type, comment_to_text, read_annotation, record_id
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
+from aspen.operations.zone_data import Comment
 
 ALIAS_PREFIX: Final = ";aspen "
 """The prefix of an exported ALIAS record, which makes it a comment for other servers."""

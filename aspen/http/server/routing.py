@@ -45,14 +45,15 @@ from aspen.operations import (
     SIZED_BY_HANDLER,
     Body,
     Operation,
+    PathParameter,
     Permission,
     idempotency,
 )
 from aspen.operations.conditions import IF_UNCHANGED
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.actor import acting_as, allow_publishing
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency, Proposer
-from aspen.state.zones.commands import ChangeChannel
 
 _IDEMPOTENCY_KEY: Final = idempotency.KEY.name
 _IF_UNCHANGED: Final = IF_UNCHANGED.name
@@ -64,6 +65,8 @@ AnyHandler = Callable[..., Eventual[object]]
 Handler = Callable[..., Awaitable[object]]
 """The usual kind of handler, a coroutine function. It costs a task."""
 Respond = Callable[[], Eventual[Response]]
+PathReaders = Mapping[PathParameter, Callable[[str], object]]
+"""The functions that parse placeholders, given their text with percent escapes. `str` keeps that text."""
 AnswerOnce = Callable[["Call", bytes, Respond], Eventual[Response]]
 """Answers a write that has an idempotency key, given its raw body and a function that runs its handler."""
 AnswerIfUnchanged = Callable[["Call", Respond], Eventual[Response]]
@@ -256,6 +259,7 @@ class Route:
         self,
         operation: Operation,
         handler: AnyHandler,
+        readers: PathReaders,
         answer_once: AnswerOnce | None,
         answer_if_unchanged: AnswerIfUnchanged | None,
     ) -> None:
@@ -276,7 +280,7 @@ class Route:
         }
         self.parameter_rights = {param.name: param.right for param in operation.parameters if param.right}
         """Some query parameters declare their own permission, which replaces that of the operation."""
-        self._path_parsers = [resolve_declared(param.reader or str) for param in operation.in_path]
+        self._path_parsers = [readers[param] for param in operation.in_path]
         self._body: Body | None = None
         """The declared request body, or None if there is none or the handler reads it."""
         self._decoder: msgspec.json.Decoder[Any] | None = None
@@ -382,10 +386,11 @@ class Router:
         self._prefixes: list[str] = []
         """Those prefixes, longest first."""
 
-    def add(self, handlers: Mapping[Operation, AnyHandler]) -> None:
+    def add(self, handlers: Mapping[Operation, AnyHandler], readers: PathReaders | None = None) -> None:
+        """Add routes. `readers` must have a function for each placeholder in their paths."""
         self.handlers |= handlers
         self._add_routes(
-            Route(operation, handler, self.answer_once, self.answer_if_unchanged)
+            Route(operation, handler, readers or {}, self.answer_once, self.answer_if_unchanged)
             for operation, handler in handlers.items()
         )
 

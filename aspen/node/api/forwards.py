@@ -7,9 +7,10 @@ from typing import Protocol
 
 from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.node.api.calls import acting_on
+from aspen.operations.forwards import ForwardDetails
+from aspen.operations.zone_data import ForwardRule
 from aspen.state.ports import Consistency
-from aspen.state.zones.forward_rules import ForwardRule
-from aspen.zones.forwarding.admin import ForwardAdmin, ForwardDetails
+from aspen.zones.forwarding.admin import ForwardAdmin
 
 
 class _ForwardingNode(Protocol):

@@ -10,34 +10,31 @@ import msgspec
 
 from aspen.base.home_loop import home_loop_of, runs_in_home_loop
 from aspen.base.limits import CLIENT_IMPORT_BYTES
-from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.zones.annotation import Comment as Comment
-from aspen.dns.zones.record_input import NewZone as NewZone
-from aspen.dns.zones.record_input import RecordChange as RecordChange
-from aspen.dns.zones.record_input import RecordSet as RecordSet
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
 from aspen.node.api.calls import acting_on
 from aspen.node.api.kv import Handle
+from aspen.operations.bulk_types import AddressChange, AddressReplaced
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.reverse import NewReverseZones as NewReverseZones
+from aspen.operations.reverse import ReverseZones, ReverseZonesCreated
+from aspen.operations.zone_data import ChangeChannel, ZoneSettings
+from aspen.operations.zone_data import Comment as Comment
+from aspen.operations.zone_data import NewZone as NewZone
+from aspen.operations.zone_data import RecordChange as RecordChange
+from aspen.operations.zone_data import RecordSet as RecordSet
+from aspen.operations.zone_types import PtrOffer as PtrOffer
 from aspen.state.ports import Consistency
 from aspen.state.zones.audiences import Audiences
-from aspen.state.zones.commands import Author, ChangeChannel, ZoneResult
+from aspen.state.zones.commands import Author, ZoneResult
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.admin import ImportOptions, Outcome, User, ZoneAdmin
-from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
+from aspen.zones.bulk.address_replacement import Access, AddressReplacement
 from aspen.zones.bulk.pasting import Paste, read_paste
-from aspen.zones.bulk.ptr import PtrOffer as PtrOffer
 from aspen.zones.bulk.ptr import PtrRecords
-from aspen.zones.bulk.reverse_zones import NewReverseZones as NewReverseZones
-from aspen.zones.bulk.reverse_zones import (
-    ReverseZones,
-    ReverseZonesCreated,
-    create_reverse_zones,
-    find_reverse_zones,
-)
+from aspen.zones.bulk.reverse_zones import create_reverse_zones, find_reverse_zones
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult

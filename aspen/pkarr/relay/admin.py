@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-import msgspec
-
 from aspen.base.z32 import encode_key
 from aspen.errors import HttpError, InvariantViolation
 from aspen.http.server.routing import Call, Router
 from aspen.operations import pkarr
+from aspen.operations.pkarr import PacketField, PacketInfo
 from aspen.pkarr.core.explain import explain
+from aspen.pkarr.core.packet import parse_key
 from aspen.pkarr.relay.listing import PacketListing
 from aspen.pkarr.relay.publish_policy import ALLOWED, DENIED
 from aspen.state.idempotency.attempt import part_of
@@ -24,33 +24,6 @@ from aspen.state.packets.table import LmdbPackets, PacketClock, PacketRetention
 from aspen.state.ports import Consistency, Proposer, propose_setting, require_data
 from aspen.state.setting_kinds import SettingKind
 from aspen.state.settings import LmdbSettings
-
-
-class PacketField(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One field of a payload, with its offset and size in bytes."""
-
-    offset: int
-    size: int
-    name: str
-    value: str
-    problem: str = ""
-    """An error message if the field is invalid."""
-
-
-class PacketInfo(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The packet or tombstone that is stored for a key."""
-
-    key: str
-    timestamp_us: int
-    """The timestamp that the key's owner signed."""
-    last_seen_ms: int
-    """The time when the packet was last published, according to the leader's clock."""
-    state: str
-    """`live`, `expired` (awaiting removal), `unpublished` (by its owner) or `deleted` (by an operator)."""
-    payload: bytes
-    """The signed payload. It is empty if the packet was deleted."""
-    fields: tuple[PacketField, ...] = ()
-    """The fields of the payload, if requested."""
 
 
 def add_packet_admin(
@@ -111,7 +84,7 @@ def add_packet_admin(
             raise HttpError(404, "not_found", "the key is not on the list")
 
     listing = PacketListing(proposer, packets, retention, clock)
-    router.add({pkarr.LIST: listing.page, pkarr.SHOW: show, pkarr.DELETE: delete})
+    router.add({pkarr.LIST: listing.page, pkarr.SHOW: show, pkarr.DELETE: delete}, {pkarr.KEY: parse_key})
     for routes, key_list in (pkarr.DENIED, DENIED), (pkarr.ALLOWED, ALLOWED):
         list_route, add_route, remove_route = routes
         router.add(
@@ -119,5 +92,6 @@ def add_packet_admin(
                 list_route: partial(list_keys, key_list),
                 add_route: partial(add_key, key_list),
                 remove_route: partial(remove_key, key_list),
-            }
+            },
+            {pkarr.KEY: parse_key},
         )

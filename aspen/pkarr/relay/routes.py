@@ -79,9 +79,9 @@ class Relay:
         self._retention = intake.retention
 
     def add_routes(self, router: Router) -> None:
-        router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)})
-        router.add({pkarr.BARE_PUT: _at_root_path(self.put_and_report)})
-        router.add({pkarr.BARE_GET: _at_root_path(partial(self.get, RELAY_PAYLOAD))})
+        router.add({pkarr.PUT: self.put, pkarr.GET: partial(self.get, SIGNED_PACKET)}, {pkarr.KEY: str})
+        router.add({pkarr.BARE_PUT: _at_root_path(self.put_and_report)}, {pkarr.KEY: str})
+        router.add({pkarr.BARE_GET: _at_root_path(partial(self.get, RELAY_PAYLOAD))}, {pkarr.KEY: str})
 
     # --- PUT ----------------------------------------------------------------------------------
 

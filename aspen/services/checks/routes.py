@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from aspen.http.server.request import unquote_text
 from aspen.http.server.routing import Call, Router
 from aspen.http.server.stall_guard import StallGuard
 from aspen.operations import checks as operations
@@ -17,8 +18,13 @@ class CheckRoutes:
     stall_guard: StallGuard
 
     def add_routes(self, router: Router) -> None:
-        router.add({operations.LIST: self.list_checks, operations.SHOW: self.show})
-        router.add({operations.PUT: self.put, operations.REMOVE: self.remove})
+        router.add(
+            {operations.LIST: self.list_checks, operations.SHOW: self.show},
+            {operations.SERVICE: unquote_text},
+        )
+        router.add(
+            {operations.PUT: self.put, operations.REMOVE: self.remove}, {operations.SERVICE: unquote_text}
+        )
 
     async def list_checks(self, call: Call) -> CheckList:
         await call.wait_for_consistency(self.admin.proposer)

@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
 
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.commands import Actor
-from aspen.state.zones.commands import ChangeChannel
 
 AUTOMATIC: Final = Actor("cluster", "automatic")
 """The actor of a change that nobody has requested, such as a scheduled key rollover."""

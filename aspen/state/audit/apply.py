@@ -18,6 +18,7 @@ from aspen.base.limits.format import AUDIT_ENTRY_RECORD_BYTES, AUDIT_ENTRY_RECOR
 from aspen.dns.dnssec.records import ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.operations.zone_data import Kind
 from aspen.state.audit.commands import (
     DNSSEC,
     MEMBER,
@@ -36,7 +37,7 @@ from aspen.state.context import ApplyContext
 from aspen.state.settings import SettingCommand, SettingResult, SettingsSwap, apply_setting
 from aspen.state.zones.commands import ZoneCommand, ZoneResult, ZoneStatus
 from aspen.state.zones.content import WITH_NSEC3
-from aspen.state.zones.history import AppliedChange, Kind
+from aspen.state.zones.history import AppliedChange
 from aspen.state.zones.tables import ZoneCounters, ZoneDifference, ZoneInfo, ZoneTables
 
 Handlers = Mapping[type, Callable[[ApplyContext, Any], Any]]

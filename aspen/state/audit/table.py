@@ -19,7 +19,7 @@ import msgspec
 from msgspec.msgpack import decode, encode
 
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.audit.commands import Actor, RecordedMembership
 from aspen.state.store.environment import HasTables, Txn, pairs_under
 

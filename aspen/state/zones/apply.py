@@ -18,8 +18,8 @@ import msgspec
 
 from aspen.base.limits.format import ANNOTATION_ZONE_BYTES, ZONE_RECORDS, ZONE_STAGE_MS, ZONE_STAGES, ZONES
 from aspen.dns.zones.rules import check_apex
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.context import ApplyContext
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.store.environment import pairs_under

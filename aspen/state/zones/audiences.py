@@ -7,7 +7,7 @@ from functools import cached_property
 from aspen.dns.zones.audience import Audience, audience
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS

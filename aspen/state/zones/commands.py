@@ -31,7 +31,8 @@ import msgspec
 from aspen.base.limits import format
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import Node, ZoneSettings
+from aspen.dns.zones.zone import Node
+from aspen.operations.zone_data import ChangeChannel, ZoneSettings
 from aspen.state.settings import SettingDelete, SettingPut
 
 STAGE_ID_BYTES: Final = 16
@@ -346,19 +347,6 @@ class ZoneTrimHistory(msgspec.Struct, frozen=True, tag=82, array_like=True, forb
     """Entries with a lower number are removed."""
     copies_before: int
     """Entries with a lower number lose their `RetainedCopy`, the snapshot of the zone before that entry."""
-
-
-class ChangeChannel(StrEnum):
-    """The interface through which a change was made."""
-
-    HTTP = "http"
-    POWERDNS = "powerdns"
-    DYNDNS = "dyndns"
-    UPDATE = "update"
-    TRANSFER = "transfer"
-    PYTHON = "python"
-    DELEGATION = "delegation"
-    """The cluster has made the change itself (see `DelegationEntry`)."""
 
 
 class Author(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -4,27 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from aspen.base.addresses import split_host_port
 from aspen.base.limits.format import SETTING_NAME_BYTES
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.wire.name import name_from_text, name_to_text
+from aspen.operations.zone_data import ForwardRule
 from aspen.state.setting_kinds import Description, Properties, SettingKind, json_codec
 from aspen.state.settings import LmdbSettings
 
 DNS_PORT: Final = 53
-
-
-class ForwardRule(msgspec.Struct, frozen=True):
-    """Sends the queries for a domain to certain servers."""
-
-    suffix: str
-    """The domain, as an absolute name in lower case."""
-    view: str
-    """The view whose clients have the rule, or empty if all clients do."""
-    servers: tuple[str, ...]
-    """IP addresses with optional ports, in the order in which they are asked."""
 
 
 def rule_key(rule: ForwardRule) -> str:

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
-from enum import StrEnum
 from itertools import filterfalse
 from typing import Final, NamedTuple
 
@@ -30,9 +29,10 @@ from msgspec.msgpack import decode, encode
 from aspen.dns.zones.placeholder import is_placeholder
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.operations.zone_data import ChangeChannel, Kind
 from aspen.state.store.environment import TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, read_aliases
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.commands import Author
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import SecondaryState, ZoneInfo, ZoneTables
 from aspen.state.zones.variant_reader import in_view
@@ -44,16 +44,6 @@ _VARIANT: Final = b"\xfe"
 _NUMBER_BYTES: Final = 8
 THE_CLUSTER: Final = Author("the cluster", ChangeChannel.DELEGATION)
 """The author of the entries for delegations. It is part of the replicated format."""
-
-
-class Kind(StrEnum):
-    CHANGED = "changed"
-    CREATED = "created"
-    """The zone was created, possibly by an import."""
-    IMPORTED = "imported"
-    """All records were replaced."""
-    DELETED = "deleted"
-    RESTORED = "restored"
 
 
 class EntryHeader(msgspec.Struct, frozen=True, array_like=True):

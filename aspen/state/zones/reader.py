@@ -32,11 +32,11 @@ from aspen.dns.zones.zone import (
     EncodedRRset,
     Node,
     NotifyingZone,
-    ZoneSettings,
     canonical_order,
     soa_timers,
 )
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.environment import Store, TableStore, Txn, pairs_under
 from aspen.state.zones.aliases import Alias, alias_setting, get_alias, read_aliases

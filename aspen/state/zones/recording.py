@@ -15,6 +15,7 @@ from aspen.dns.dnssec.records import KEY_TYPES, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, Node
+from aspen.operations.zone_data import Kind
 from aspen.state.context import ApplyContext
 from aspen.state.zones.annotation_table import AnnotationUpdate, annotations_id, as_annotations
 from aspen.state.zones.apply import SEALED_RINGS, check_can_create, require_zone, wrap_handlers
@@ -35,7 +36,6 @@ from aspen.state.zones.history import (
     AppliedChange,
     Entry,
     HistoryTable,
-    Kind,
     RetainedCopy,
     variant_history_name,
 )

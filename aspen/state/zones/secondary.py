@@ -13,8 +13,9 @@ import msgspec
 from aspen.base.limits.format import ZONES
 from aspen.dns.dnssec.records import DNSKEY, NSEC, NSEC3PARAM, ZonePart, zone_part
 from aspen.dns.wire.message import SOA
-from aspen.dns.zones.zone import Node, ZoneSettings, soa_timers
+from aspen.dns.zones.zone import Node, soa_timers
 from aspen.errors import ZoneRuleError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.context import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.advice import UNSECURE_FIRST

@@ -20,7 +20,7 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import is_allowed
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.catalog_copy import CatalogCopy
 from aspen.state.zones.reader import LmdbZone, LmdbZones

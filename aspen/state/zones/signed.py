@@ -31,8 +31,8 @@ from aspen.dns.dnssec.records import (
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.rules import ZoneRecord, check_record
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneRuleError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.context import ApplyContext
 from aspen.state.zones import apply
 from aspen.state.zones.apply import (

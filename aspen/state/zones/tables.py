@@ -40,7 +40,7 @@ from aspen.base.limits.format import (
     ZONE_SIGNED_CHANGES_BYTES,
 )
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.store.environment import HasTables, Txn, pairs_under
 from aspen.state.zones.content import Content, key_to_name, name_key
 

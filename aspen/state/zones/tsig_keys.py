@@ -12,7 +12,7 @@ import msgspec
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.tsig_keys import keys_named_by
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.setting_kinds import Description, Properties, SettingKind, msgpack_codec
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 

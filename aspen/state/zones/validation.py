@@ -8,8 +8,8 @@ from aspen.base.limits import format
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.annotation import ANNOTATION, FINGERPRINT_BYTES
 from aspen.dns.zones.rules import ZoneRecord, total_bytes
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import CommandError, CommandTooLarge
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import validate_setting_command
 from aspen.state.zones.change import ZoneChange, alias_bytes, unwrap
 from aspen.state.zones.commands import (

@@ -19,13 +19,12 @@ from aspen.dns.zones.source import by_key
 from aspen.errors import ClientError, ClientNotFound
 from aspen.http.permissions import ALL_ZONES, ScopedCaller, granted_zones, validate_permissions
 from aspen.http.server.routing import Caller
-from aspen.http.tokens import TokenInfo
 from aspen.operations.admin import OWN_TOKEN
-from aspen.operations.source import APPLY_CONTEXT, SOURCE
+from aspen.operations.source import APPLY_CONTEXT, SOURCE, ApplyContext, ZoneSource
+from aspen.operations.token_types import TokenInfo
 from aspen.tools.apply.core.description import Description, Layer, Progress, Zone, ZoneConfig, layer_name
 from aspen.tools.apply.directory import Directory
 from aspen.tools.apply.kinds import KINDS
-from aspen.zones.routes.source import ApplyContext, ZoneSource
 
 if TYPE_CHECKING:
     from aspen.client import responses

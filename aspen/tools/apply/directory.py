@@ -21,18 +21,17 @@ from aspen.base.decoding import NotText, decode_text
 from aspen.base.files import describe_os_error, read_bounded
 from aspen.dns.client import parse_server
 from aspen.dns.dnssec.records import NSEC3PARAM
-from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange
+from aspen.dns.dnssec.rollover import KeyPolicy, changed_policy
 from aspen.dns.formats.detection import recognize
 from aspen.dns.includes import IncludeExpander
 from aspen.dns.text import lenient
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.record_input import apex_from_text, validate_zone_settings
-from aspen.dns.zones.source import RRsetKey
 from aspen.dns.zones.update_rules import normalize_rule
 from aspen.dns.zones.variant_name import ZoneName, check_view_name, split_view
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ConfigError, InputError
+from aspen.operations.zone_data import PolicyChange, RRsetKey, ZoneSettings
 from aspen.state.zones.commands import ZoneConfigure, ZoneSetPrimaries
 from aspen.state.zones.validation import validate_zone_command
 from aspen.tools.apply.core.description import (
@@ -452,4 +451,4 @@ def _normalize_policy(policy: PolicyChange) -> PolicyChange:
             raise InputError("NSEC has no parameters: omit nsec3param, or choose NSEC3")
         nsec3param = format_rdata(NSEC3PARAM, parse_nsec3param(policy.nsec3param))
         policy = replace(policy, denial="nsec3", nsec3param=nsec3param)
-    return replace(policy, **asdict(policy.apply_to(KeyPolicy())))
+    return replace(policy, **asdict(changed_policy(policy, KeyPolicy())))

@@ -12,20 +12,12 @@ from aspen.base.telemetry.embedded_log import divert_log
 from aspen.client import NodeClient
 from aspen.client.calls import NodeCalls, Query, request_target
 from aspen.client.conditions import publishing
-from aspen.dns.zones.source import RRsetKey, SourceRRset, by_key
+from aspen.dns.zones.source import by_key
 from aspen.dns.zones.variant_name import split_view
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable
 from aspen.http.server.routing import Caller
 from aspen.identity import ClusterSecret, ClusterSecrets
-from aspen.operations.source import PLAN
-from aspen.state.key_encryption import KeyEncryptor
-from aspen.state.store.memory import MemoryStore
-from aspen.tools.apply.core import records
-from aspen.tools.apply.core.description import Layer, Progress, Step, layer_name
-from aspen.tools.apply.core.plan import Goal
-from aspen.tools.apply.core.review import Problem
-from aspen.tools.apply.steps import Writer
-from aspen.zones.plans.types import (
+from aspen.operations.plan_types import (
     Done,
     NewFinding,
     PlanEvent,
@@ -35,6 +27,15 @@ from aspen.zones.plans.types import (
     RRsetChange,
     Tried,
 )
+from aspen.operations.source import PLAN
+from aspen.operations.zone_data import RRsetKey, SourceRRset
+from aspen.state.key_encryption import KeyEncryptor
+from aspen.state.store.memory import MemoryStore
+from aspen.tools.apply.core import records
+from aspen.tools.apply.core.description import Layer, Progress, Step, layer_name
+from aspen.tools.apply.core.plan import Goal
+from aspen.tools.apply.core.review import Problem
+from aspen.tools.apply.steps import Writer
 from aspen.zones.privacy import PRIVACY_RULE
 lazy from aspen.zones.plans.overlay import NodeFacts
 lazy from aspen.zones.plans.trial import Trial

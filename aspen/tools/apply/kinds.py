@@ -23,11 +23,12 @@ from aspen.dns.zones.tsig_keys import make_key
 from aspen.dns.zones.variant_name import check_view_name, split_view
 from aspen.dns.zones.views import ViewDefinition, normalize_view
 from aspen.errors import ClientNotFound, InputError
-from aspen.http.grants import GrantedAccess, check_subject, validate_access
+from aspen.http.grants import check_subject, validate_access
 from aspen.http.permissions import ALL_ZONES, check_self_contained, validate_permissions
 from aspen.http.tokens import check_expiry, check_token_name
 from aspen.operations import checks
 from aspen.operations.checks import CheckConfig
+from aspen.operations.grants import GrantedAccess
 from aspen.operations.registry import parse_service
 from aspen.services.checks.core.config import validate_config
 from aspen.tools.apply.core.description import Forward, Grant, Kind, Token, TsigKey, layer_name

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.zones.variant_name import split_view
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.plan_types import NewFinding
 from aspen.tools.apply.core.description import Layer, layer_name
 from aspen.tools.apply.core.plan import Goal
 from aspen.tools.apply.directory import Directory
-from aspen.zones.plans.types import NewFinding
 
 
 def new_warnings(files: Directory, goal: Goal, findings: Iterable[NewFinding]) -> Iterator[str]:

@@ -9,7 +9,7 @@ from aspen.base import limits
 from aspen.base.files import describe_os_error, read_text
 from aspen.client import NodeClient
 from aspen.errors import InputError
-from aspen.http.revoked_secrets import HolderKind
+from aspen.operations.token_types import HolderKind
 from aspen.tools.apply.core.description import Description, Kind
 from aspen.tools.apply.core.review import Problem
 from aspen.tools.apply.directory import Directory, SecretPlace

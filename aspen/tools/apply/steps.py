@@ -18,14 +18,13 @@ from aspen.dns.dnssec.rollover import UNCHANGED
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.source import RRsets, without_records
 from aspen.errors import ClientError
-from aspen.operations.source import EDIT_SOURCE
+from aspen.operations.source import EDIT_SOURCE, SourceChange
 from aspen.operations.zones import SECURE
 from aspen.tools.apply.cluster import Cluster, to_layer
 from aspen.tools.apply.core.description import Kind, Layer, Step, ZoneConfig, changed_fields
 from aspen.tools.apply.core.records import changed_keys
 from aspen.tools.apply.core.zone_text import zone_file_lines
 from aspen.tools.apply.kinds import KINDS
-from aspen.zones.routes.source import SourceChange
 
 _SIGNING_MS: Final = limits.DNSSEC_SIGN_MS + limits.CLIENT_REQUEST_MS
 

@@ -18,7 +18,7 @@ from aspen.base.networks import NEGATION, Entry
 from aspen.dns.answer.views import ViewTable
 from aspen.dns.exchange import Server
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate import machine
 from aspen.tools.migrate.core.description import ServerDescription, ZoneDescription
 from aspen.tools.migrate.core.findings import Consequence, Finding

@@ -13,8 +13,8 @@ from aspen.client.conditions import publishing
 from aspen.client.zones import NodeZones
 from aspen.dns.answer.transfer import may_be_newer
 from aspen.dns.wire.name import label_offsets, name_from_text
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import AspenError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.access_check import AccessCheck
 from aspen.tools.migrate.comparison import compare_with, preview_comparison
 from aspen.tools.migrate.core.access import loopback_findings

@@ -14,8 +14,9 @@ from typing import Any, Final
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.catalog import CatalogParser, QueryRule
 from aspen.dns.zones.record_input import apex_from_text, apply_setting_changes
-from aspen.dns.zones.zone import ZoneSettings, make_rrset
+from aspen.dns.zones.zone import make_rrset
 from aspen.errors import InputError, ZoneError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.core.description import (
     KeyDescription,
     Progress,

@@ -13,8 +13,8 @@ from aspen.base.limits import TSIG_SECRET_MIN_BYTES
 from aspen.client import NodeClient
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.update_rules import normalize_rule
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.core.description import (
     KeyDescription,
     ServerDescription,

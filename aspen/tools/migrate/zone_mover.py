@@ -22,10 +22,11 @@ from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import OPEN_UPDATES
-from aspen.dns.zones.import_remark import ALIAS_DIFFERS, ANNOTATIONS_DIFFER
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
-from aspen.dns.zones.zone import ZoneSettings, soa_timers
+from aspen.dns.zones.zone import soa_timers
 from aspen.errors import AspenError, ClientError, ClientOutcomeUnknown, ClientUnavailable, InputError
+from aspen.operations.findings import ALIAS_DIFFERS, ANNOTATIONS_DIFFER
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.core import serials
 from aspen.tools.migrate.core.access_lists import shared_query_acl
 from aspen.tools.migrate.core.content import apex_rdatas

@@ -9,11 +9,12 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import CNAME
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.dormant_marks import DormantMark
-from aspen.dns.zones.import_remark import ALIAS_DIFFERS, ImportRemark
-from aspen.dns.zones.record_input import RecordChange, read_alias
+from aspen.dns.zones.record_input import read_alias
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, ZoneError
+from aspen.operations.findings import ALIAS_DIFFERS, ImportRemark
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.commands import UNSPECIFIED_TTL
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.aliases.address_writes import check_imported_addresses

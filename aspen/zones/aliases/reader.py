@@ -23,7 +23,6 @@ from aspen.base.tasks import Pace
 from aspen.dns.answer.explain import OutsideName
 from aspen.dns.answer.forward_rules import NO_RULES
 from aspen.dns.answer.lookup import AnswerContext, Verdict, search
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.client import DnsClient
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_to_text, relative_to
@@ -31,6 +30,8 @@ from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
 from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_types import AliasLookup
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, Alias, alias_setting, read_aliases
@@ -50,19 +51,6 @@ from aspen.zones.lookup.audiences import Clients, stored_zones
 TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, run `aspen config set dns_server.alias_outside true`"
 LOOP: Final = "it leads back to the ALIAS"
-
-
-class AliasLookup(msgspec.Struct, frozen=True):
-    """The result of looking up the external target of an ALIAS."""
-
-    name: str
-    """The name that has the ALIAS."""
-    target: str
-    addresses: tuple[str, ...]
-    interval_s: int
-    """About how often the leader repeats the lookup. It follows the TTL in the resolver's answer."""
-    error: str
-    """Why the lookup failed for at least one address family, or empty if it succeeded."""
 
 
 class Aliases:

@@ -14,22 +14,30 @@ import hashlib
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.text.presentation import format_rdata, type_name, type_number
 from aspen.dns.text.reverse import Address, parse_address
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.annotation import ANNOTATION, read_annotation
-from aspen.dns.zones.record_input import RecordChange, zone_name_from_text
+from aspen.dns.zones.record_input import zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
 from aspen.errors import HttpError, InputError, OutcomeUnknown, Overloaded, ProposalError, ZoneError
+from aspen.operations.bulk_types import (
+    AddressChange,
+    AddressMention,
+    AddressRecord,
+    AddressReplaced,
+    ZoneReplacement,
+)
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import RecordChange
 from aspen.state.idempotency.attempt import (
     already_applied,
     has_taken_effect,
@@ -40,7 +48,7 @@ from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.bulk.ptr import Addresses, Apexes, PtrOffer, PtrRecords, served_addresses
+from aspen.zones.bulk.ptr import Addresses, Apexes, PtrRecords, served_addresses
 from aspen.zones.draft.draft import ZoneDraft
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.record_changes import add_changes
@@ -54,87 +62,6 @@ _ADDRESS_IN_TEXT: Final = re.compile(
     r'(?<![\d.])\d+\.\d+\.\d+\.\d+(?!\.?\d)|(?:(?<=ip6:)|(?<=[=,"\s]))[\da-f]*:[\da-f:.]+', re.IGNORECASE
 )
 _DIGEST_BYTES: Final = 8
-_ZoneList = Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.REPLACE_ADDRESS_ZONES)]
-_Digests = Annotated[dict[str, str], msgspec.Meta(max_length=limits.REPLACE_ADDRESS_ZONES)]
-
-
-class AddressChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to replace an address."""
-
-    old: str
-    new: str
-    """An address of the same IP version."""
-    zones: _ZoneList = ()
-    """If given, only these zones and their variants are searched."""
-    expected: _Digests | None = None
-    """The `digest` of each zone from a dry run. If given, a zone changes only if its digest is the same."""
-    ptr: bool = False
-    """If true, the PTR records of both addresses are changed to match afterwards."""
-    publish: bool = False
-    """If true, `ptr` may show a private name in a reverse zone that has a wider audience."""
-
-    def __post_init__(self) -> None:
-        if self.publish and not self.ptr:
-            raise ValueError("publish applies only together with ptr")
-
-
-class AddressRecord(msgspec.Struct, frozen=True):
-    """A record that has the old address."""
-
-    name: str
-    type: str
-    ttl: int
-    disabled: bool
-
-
-class ZoneReplacement(msgspec.Struct):
-    """The replacement in one zone or variant."""
-
-    zone: str
-    records: tuple[AddressRecord, ...]
-    digest: str
-    """Identifies `records`, for `expected`."""
-    status: Literal["ready", "done", "skipped", "failed", "unknown"] = "ready"
-    """A dry run reports `ready` instead of `done`. A `skipped` or `failed` zone is unchanged. With `unknown`,
-    the change may or may not have been applied."""
-    reason: str = ""
-    """Why the zone isn't `ready` or `done`."""
-    serial: int = 0
-    """The zone's serial after the change, if it is `done`."""
-    warnings: tuple[ZoneFinding, ...] = ()
-    """In a dry run over HTTP, the findings of the zone check that the change would introduce."""
-    summary: str = ""
-    """`reason` without the advice for the command line."""
-
-
-class AddressMention(msgspec.Struct, frozen=True):
-    """A record that contains the old address, but is not changed."""
-
-    zone: str
-    name: str
-    type: str
-    data: str
-    """The record's data. For an ALIAS, which has copied the address, this is its target."""
-    inherited: bool = False
-    """True if `zone` is a variant that inherits the record from a zone which wasn't searched."""
-
-
-class AddressReplaced(msgspec.Struct):
-    old: str
-    new: str
-    searched: int = 0
-    """The number of zones that were searched. Zones that the caller may not read are left out."""
-    zones: list[ZoneReplacement] = []
-    """The zones and variants that have the old address."""
-    complete: bool = True
-    """True if all of `zones` are `ready` or `done`. It is also false if a view inherits the address from a
-    zone that the caller may not read, unless the request has named that variant."""
-    mentions: list[AddressMention] = []
-    more_mentions: bool = False
-    ptr: list[PtrOffer] = []
-    """The PTR changes that match the replacement. They are made only if the request has `ptr`."""
-    variants_without_ptr: list[str] = []
-    """The variants among `zones` that are `ready` or `done`. Their names never get PTR changes."""
 
 
 class Access(NamedTuple):

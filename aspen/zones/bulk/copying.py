@@ -18,11 +18,12 @@ from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.annotation import Annotation, annotated_type, is_annotation
 from aspen.dns.zones.dormant_marks import DORMANT_MARKER
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, ZONEMD
-from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node, ZoneSettings
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import ZoneError
+from aspen.operations.findings import ImportRemark
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.audit.purpose import copy_of
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.audiences import Audiences

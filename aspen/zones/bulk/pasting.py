@@ -17,14 +17,15 @@ from aspen.dns.text.lenient import NameQualifier
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
-from aspen.dns.zones.annotation import Comment, read_annotation
+from aspen.dns.zones.annotation import read_annotation
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, check_placement
-from aspen.dns.zones.import_remark import ImportRemark
-from aspen.dns.zones.record_input import SYNTAX, RecordChange
+from aspen.dns.zones.record_input import SYNTAX
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import InputError, MasterFileError, ZoneError, ZoneRuleError
+from aspen.operations.findings import ImportRemark
+from aspen.operations.zone_data import Comment, RecordChange
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.privacy import check_export

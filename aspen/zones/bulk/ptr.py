@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -31,10 +31,12 @@ from aspen.dns.text.reverse import (
 from aspen.dns.wire.message import AAAA, PTR, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.zones.audience import Audience
-from aspen.dns.zones.record_input import RecordChange, owner_from_text
+from aspen.dns.zones.record_input import owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import WILDCARD, ZoneSettings
+from aspen.dns.zones.zone import WILDCARD
 from aspen.errors import InputError, OutcomeUnknown, ProposalError, ZoneError
+from aspen.operations.zone_data import RecordChange, ZoneSettings
+from aspen.operations.zone_types import PtrOffer, PtrStatus
 from aspen.state.idempotency.attempt import note_partial_failure
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.audiences import Audiences
@@ -48,44 +50,10 @@ from aspen.zones.privacy import may_copy, refusal
 
 _PREVIOUS_ADDRESSES: Final = Continuation("previous addresses", list[tuple[bytes, bytes]])
 
-Status = Literal[
-    "ready",
-    "taken",
-    "no-zone",
-    "delegated",
-    "read-only",
-    "forbidden",
-    "wildcard",
-    "private",
-    "done",
-    "failed",
-]
 Addresses = set[tuple[bytes, Address]]
 """A and AAAA records, as pairs of an owner name and an address."""
 Apexes = Mapping[bytes, bytes]
 """The zone of each owner name."""
-
-
-class PtrOffer(msgspec.Struct, frozen=True):
-    """The change to the PTR record of one address that matches a change of A or AAAA records."""
-
-    address: str
-    host: str
-    """The name that gains the address or, if none does, the name that loses it."""
-    status: Status
-    """`ready` can be made, and is `done` or `failed` afterwards. `taken` would replace the PTR record of
-    another name, which `ptr` never does. `private` would show a private name to other clients, and needs
-    `publish`. With any other status, no change is possible."""
-    reason: str = ""
-    """Why the change isn't made, unless it is `ready` or `done`."""
-    zone: str = ""
-    """The zone that holds the PTR record. It and the remaining fields are empty if no change is possible."""
-    name: str = ""
-    ttl: int = 0
-    before: tuple[str, ...] = ()
-    """The hosts that the PTR records of the address point to."""
-    after: tuple[str, ...] = ()
-    """The hosts that they point to after the change."""
 
 
 class _Move(NamedTuple):
@@ -98,7 +66,7 @@ class _Move(NamedTuple):
 
 
 class _NoPtrPossible(Exception):
-    def __init__(self, status: Status, reason: str) -> None:
+    def __init__(self, status: PtrStatus, reason: str) -> None:
         self.status = status
         self.reason = reason
 
@@ -227,7 +195,7 @@ class PtrRecords:
             else:
                 draft.is_cancelled = True
 
-        status: Status = "done"
+        status: PtrStatus = "done"
         reason = ""
         try:
             await editor.commit(ZoneName(apex), build)

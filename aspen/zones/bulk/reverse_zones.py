@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-import msgspec
-
 from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.text.reverse import (
@@ -18,50 +16,14 @@ from aspen.dns.text.reverse import (
     reverse_zones,
 )
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.record_input import NewZone
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError
+from aspen.operations.reverse import NewReverseZones, ReverseZone, ReverseZones, ReverseZonesCreated
+from aspen.operations.zone_data import NewZone
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.editor import ZoneEditor
 
 # A search by network lists at most this many reverse zones.
 _REVERSE_ZONES_LISTED: Final = 1_000
-
-
-class ReverseZone(msgspec.Struct, frozen=True):
-    name: str
-    network: str
-    """The addresses that the zone is for, in CIDR notation."""
-
-
-class ReverseZones(msgspec.Struct, frozen=True):
-    """The reverse zones that hold the addresses of a network."""
-
-    network: str
-    zones: tuple[ReverseZone, ...]
-    """The zones within the network, and the closest zone that encloses it."""
-    missing: tuple[ReverseZone, ...]
-    """The zones to create for the addresses that no zone covers."""
-    more: bool
-    """True if there are more zones than `zones` lists."""
-
-
-class NewReverseZones(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The reverse zones to create for a network. They get only SOA and NS records."""
-
-    network: str
-    """The network in CIDR notation, such as `198.51.100.0/22` or `2001:db8::/48`."""
-    nameservers: tuple[str, ...]
-    """The fully qualified name servers. The first becomes the SOA's MNAME."""
-    responsible: str = ""
-    """The SOA's RNAME: an email address written as a domain name."""
-    settings: ZoneSettings = ZoneSettings()
-
-
-class ReverseZonesCreated(msgspec.Struct, frozen=True):
-    created: tuple[ReverseZone, ...]
-    existing: tuple[ReverseZone, ...]
-    """The zones of the network that already existed. They were not changed."""
 
 
 async def find_reverse_zones(

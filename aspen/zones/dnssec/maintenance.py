@@ -49,6 +49,7 @@ from aspen.errors import (
     SigningKeyUnusable,
     ZoneError,
 )
+from aspen.operations.dnssec_types import ChainStatus
 from aspen.state.settings import SettingPut
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.reader import LmdbZone
@@ -57,7 +58,7 @@ from aspen.state.zones.tables import LayeredDifference, is_newer
 from aspen.state.zones.variant_reader import first_variant
 from aspen.zones.backlog import zone_backlog
 from aspen.zones.dnssec.chain_checks import ChainChecks, log_standstill
-from aspen.zones.dnssec.chain_status import ChainStatus, trusted_tags
+from aspen.zones.dnssec.chain_status import trusted_tags
 from aspen.zones.dnssec.parent_checks import ServerChecker
 from aspen.zones.dnssec.parents import (
     find_parents,

@@ -14,7 +14,7 @@ from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.dnssec.server_answers import ServerAnswer

@@ -23,7 +23,6 @@ from aspen.dns.dnssec.records import DNSKEY, RRSIG, original_ttl
 from aspen.dns.dnssec.rollover import (
     UNCHANGED,
     KeyRing,
-    PolicyChange,
     Rollover,
     Stage,
     ZoneKeys,
@@ -38,6 +37,7 @@ from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError, with_advice
 from aspen.nameserver.origin_keys import SIGNED_ORIGINS, signed_origins
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.ports import propose_setting
 from aspen.state.zones.apply import SEALED_RINGS
 from aspen.state.zones.commands import (

@@ -10,7 +10,7 @@ signed online.
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -24,7 +24,7 @@ from aspen.base.limits import (
 )
 from aspen.base.tasks import Pace
 from aspen.dns.dnssec.keys import Role, ZoneKey, build_ds, key_tag
-from aspen.dns.dnssec.parent_problems import ParentProblem, decode_parent_problem, is_unreachable
+from aspen.dns.dnssec.parent_problems import decode_parent_problem, is_unreachable
 from aspen.dns.dnssec.records import DNSKEY, NSEC3PARAM, RRSIG, seconds_left
 from aspen.dns.dnssec.rollover import KeyRing, Rollover, Stage, ZoneKeys, foreign_key_records, format_utc_time
 from aspen.dns.dnssec.signer import check_iterations, check_soa_expire
@@ -33,8 +33,9 @@ from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.zone import ZoneReader, soa_timers
 from aspen.errors import Message, SigningKeyUnusable, with_advice
+from aspen.operations.dnssec_types import ChainStatus, KeyStatus, SigningStatus, StepStatus
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.dnssec.chain_status import UNSIGNED_PARENT, ChainStatus, ChainStatuses, describe_bogus
+from aspen.zones.dnssec.chain_status import UNSIGNED_PARENT, ChainStatuses, describe_bogus
 from aspen.zones.dnssec.chain_warnings import ChainWarnings
 from aspen.zones.dnssec.parents import find_parents, serving_ancestor
 from aspen.zones.dnssec.signers import OfflineSigner, Signers
@@ -53,85 +54,6 @@ _NO_ACTION: Final = "; no action is needed"
 """Ends the description of an automatic step. It is taken out again if the zone is bogus."""
 _ALGORITHM_OFFSET: Final = 3
 """The position of the algorithm in DNSKEY RDATA (RFC 4034 §2.1)."""
-
-
-class KeyStatus(msgspec.Struct, frozen=True):
-    tag: int
-    algorithm: int
-    role: str
-    """`csk`, `ksk` or `zsk`."""
-    published: bool
-    signs: bool
-    since_ms: int
-    """When the key came into use, or 0 for a key imported from another server."""
-    lifetime_s: int
-    """The key is rolled over after this time. 0 means never."""
-
-
-class StepStatus(msgspec.Struct, frozen=True):
-    stage: str
-    """Enabling DNSSEC has the stages `settle` and `join`. A rollover has `presign`, `publish`, `submit`,
-    `resign` and `withdraw`. Disabling DNSSEC has `leave`."""
-    state: Literal["done", "now", "later"]
-    until_ms: int = 0
-    """When the stage ends, or 0 if that isn't known yet."""
-    waits_for: str = ""
-    """A human-readable description of which server the stage is waiting for, and why."""
-    parent_problem: ParentProblem = ""
-    """Why the stage is waiting for the parent zone, if it is."""
-    parent_server: str = ""
-    """The parent zone's server that has this problem."""
-
-
-class SigningStatus(msgspec.Struct, frozen=True):
-    """The DNSSEC status of a zone."""
-
-    zone: str
-    serial: int
-    signed: bool
-    next: str
-    """Sentences that describe the next steps, when they happen, and what they are waiting for."""
-    key_tag: int = 0
-    """The tag of the key that the parent zone's DS record should refer to."""
-    algorithm: int = 0
-    dnskey: str = ""
-    """That key's DNSKEY record data, in zone file format."""
-    ds: str = ""
-    """The DS record data for the parent zone, in zone file format. Empty if the parent should have none."""
-    renews_at_ms: int = 0
-    """When the next signatures are due for renewal."""
-    expires_at_ms: int = 0
-    """When the earliest signature expires unless it is renewed."""
-    warnings: tuple[str, ...] = ()
-    """Problems with the zone's validation or its rollover, each with its remedy."""
-    keys: tuple[KeyStatus, ...] = ()
-    steps: tuple[StepStatus, ...] = ()
-    """The stages of the most urgent process that `next` describes. Empty unless Aspen signs the zone."""
-    parent: str = ""
-    """The name of the parent zone, if Aspen manages the DS record there."""
-    needs_signed_parent: bool = False
-    """True if validators will trust the zone once its parent zone in this cluster is signed too."""
-    warning_summaries: tuple[str, ...] = ()
-    """`warnings` without the advice for the command line."""
-    denial: Literal["", "nsec", "nsec3"] = ""
-    """How the zone proves that a name doesn't exist. Empty if it is unsigned."""
-    nsec3param: str = ""
-    """The NSEC3PARAM record data, in zone file format, if the zone uses NSEC3."""
-    had_nsec3: bool = False
-    """True if the zone is unsigned, and would be signed with NSEC3 by default because it used that before."""
-    chain: ChainStatus | None = None
-    """The chain of trust from the parent zone. An unsigned zone has it only if its parent is checked."""
-    is_paused: bool = False
-    """True if the current step waits for the cluster's clock to settle."""
-    parent_servers: tuple[str, ...] = ()
-    """The servers that the policy names to be queried for the DS record."""
-
-    def with_warnings(self, *messages: Message) -> SigningStatus:
-        return msgspec.structs.replace(
-            self,
-            warnings=(*self.warnings, *(message.reason for message in messages)),
-            warning_summaries=(*self.warning_summaries, *(message.summary for message in messages)),
-        )
 
 
 async def signing_status(

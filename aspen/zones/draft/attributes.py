@@ -14,11 +14,12 @@ from typing import Final
 import structlog
 
 from aspen.errors import ProposalError
+from aspen.operations.zone_data import Kind
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import RAW, SettingKind
 from aspen.state.settings import LmdbSettings, SettingDelete, SettingPut
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.history import Entry, HistoryTable, Kind, ZoneHistory
+from aspen.state.zones.history import Entry, HistoryTable, ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import ZoneTables
 

@@ -21,8 +21,9 @@ from typing import NamedTuple
 from aspen.base.tasks import Pace
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import Node, ZoneSettings
+from aspen.dns.zones.zone import Node
 from aspen.dns.zones.zone_file import record_text
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.change import AliasChanges, ZoneChange
 from aspen.state.zones.commands import (

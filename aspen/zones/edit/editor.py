@@ -14,8 +14,6 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.import_checks import ImportValidator
 from aspen.dns.zones.record_input import (
-    NewZone,
-    RecordChange,
     apex_from_text,
     apply_setting_changes,
     new_zone_records,
@@ -23,8 +21,8 @@ from aspen.dns.zones.record_input import (
 )
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import NewZone, RecordChange, ZoneSettings
 from aspen.state.audit.commands import Note
 from aspen.state.audit.purpose import with_purpose
 from aspen.state.idempotency.attempt import has_taken_effect

@@ -20,13 +20,12 @@ from aspen.dns.dnssec.records import ZonePart
 from aspen.dns.formats.conversion import Conversion
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.import_remark import ImportRemark
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import MasterFileError
+from aspen.operations.findings import ImportRemark
+from aspen.operations.zone_data import RecordChange, ZoneSettings
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
 from aspen.state.zones.commands import Author, StagedZone, ZonePresigned, ZoneResult

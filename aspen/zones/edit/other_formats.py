@@ -14,10 +14,11 @@ from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import AAAA, CNAME, NS, SOA, A
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.record_input import NewZone, new_zone_records
+from aspen.dns.zones.record_input import new_zone_records
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import MasterFileError
+from aspen.operations.zone_data import NewZone
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 
 _PLACEHOLDER_SERVER: Final = "localhost."

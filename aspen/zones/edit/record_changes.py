@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from aspen.base import limits
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.annotation import read_annotation
-from aspen.dns.zones.record_input import Edit, RecordChange, count_records, read_changes
+from aspen.dns.zones.record_input import Edit, count_records, read_changes
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import WHOLE_NAME
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.commands import UNSPECIFIED_TTL, ChangeKind, RecordUpdate, ZoneResult
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.annotations.stage import annotate

@@ -7,8 +7,9 @@ from typing import Final
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, soa_serial
+from aspen.operations.zone_data import Kind
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
-from aspen.state.zones.history import Kind, ZoneHistory
+from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import is_newer, next_serial
 from aspen.zones.draft.draft import ZoneDraft

@@ -9,10 +9,11 @@ from typing import ClassVar, Final, NamedTuple
 from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.dns.wire.name import name_to_text
+from aspen.operations.zone_data import ChangeChannel, Kind
 from aspen.state.ports import Cutoff, Proposer
 from aspen.state.store.environment import TableStore
-from aspen.state.zones.commands import ChangeChannel, ZoneTrimHistory
-from aspen.state.zones.history import HistoryTable, Kind, RetainedCopy, Span, parse_variant_history_name
+from aspen.state.zones.commands import ZoneTrimHistory
+from aspen.state.zones.history import HistoryTable, RetainedCopy, Span, parse_variant_history_name
 from aspen.zones.draft.attributes import ZONE_ATTRIBUTES, orphaned_attributes
 
 # The leader enforces these limits at this interval.

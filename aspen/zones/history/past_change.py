@@ -24,8 +24,9 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variants import ABSENT, hidden_type
 from aspen.dns.zones.zone import Node, canonical_order, make_rrset
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import Kind
 from aspen.state.zones.commands import ChangeKind, RecordUpdate
-from aspen.state.zones.history import Entry, Kind, ZoneHistory
+from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.edit import AliasEdit

@@ -20,11 +20,12 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import OutcomeUnknown, ProposalError, ZoneError, with_advice
+from aspen.operations.zone_data import Kind
 from aspen.state.audit.purpose import undo_of
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.zones.catalog_copy import has_access_marks
 from aspen.state.zones.commands import AnnotationChanges, RecordUpdate, ZoneResult
-from aspen.state.zones.history import THE_CLUSTER, Entry, Kind, ZoneHistory
+from aspen.state.zones.history import THE_CLUSTER, Entry, ZoneHistory
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.refusal import Refused
 from aspen.zones.aliases.edit import AliasEdit

@@ -15,8 +15,9 @@ from aspen.dns.zones.rules import check_node
 from aspen.dns.zones.variants import ABSENT, hidden_types, with_marks
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError, ZoneRuleError
+from aspen.operations.zone_data import Kind
 from aspen.state.zones.commands import VariantAction, ZoneDelete
-from aspen.state.zones.history import Entry, Kind, ZoneHistory
+from aspen.state.zones.history import Entry, ZoneHistory
 from aspen.state.zones.variant_reader import VariantsOfView, VariantZone
 from aspen.zones.aliases.edit import AliasEdit
 from aspen.zones.draft.draft import VariantPlan, ZoneDraft

@@ -26,7 +26,8 @@ from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.placeholder import ADDRESS_TYPES
 from aspen.dns.zones.variants import inherits
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneReader, ZoneSettings, make_rrset
+from aspen.dns.zones.zone import ZoneReader, make_rrset
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.audiences import Audiences

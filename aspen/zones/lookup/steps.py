@@ -8,9 +8,7 @@ service, a packet or a key that isn't in the answer. The resolvers are named onl
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Literal, NamedTuple
-
-import msgspec
+from typing import NamedTuple
 
 from aspen.dns.answer.client_subnet import echoed_subnet
 from aspen.dns.answer.explain import Hop, OutsideName, explain
@@ -47,41 +45,10 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import inherits
 from aspen.identity import format_address
 from aspen.nameserver.forward import may_ask_upstream
+from aspen.operations.views import LookupStep, StepKind
 from aspen.state.zones.variant_reader import VariantZone
 
-Kind = Literal[
-    "view",
-    "acl",
-    "zone",
-    "variant",
-    "wildcard",
-    "cname",
-    "dname",
-    "delegation",
-    "alias",
-    "service",
-    "packet",
-    "kv",
-    "members",
-    "rule",
-    "resolver",
-    "unanswered",
-]
-
-
-class LookupStep(msgspec.Struct, frozen=True):
-    """One step on the way to an answer."""
-
-    kind: Kind
-    name: str
-    """The name that is being looked up. It changes after a CNAME or DNAME record."""
-    subject: str
-    """The view, zone, variant, wildcard, target or rule's domain that the step is about. It may be empty."""
-    text: str
-    """The step in words, which may change between versions."""
-
-
-_Described = Iterator[tuple[Kind, str, str]]
+_Described = Iterator[tuple[StepKind, str, str]]
 """The kind, the subject and the text of each step."""
 
 

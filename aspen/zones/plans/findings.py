@@ -9,15 +9,16 @@ from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.service_names import is_service_name
-from aspen.dns.answer.zone_check import ZoneFinding, check_expire, check_zone
+from aspen.dns.answer.zone_check import check_expire, check_zone
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.plan_types import NewFinding
 from aspen.state.zones.aliases import STORED_ALIASES, read_aliases
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.zones.plans.overlay import PlanOverlay
-from aspen.zones.plans.types import NewFinding
 from aspen.zones.review.aliases import check_private_targets
 from aspen.zones.review.checks import RECORD_CHECKS, SETTINGS_CHECKS, run_checks
 from aspen.zones.review.origins import without_generated_targets

@@ -22,7 +22,7 @@ from aspen.base.telemetry.logs import muted
 from aspen.base.telemetry.tracing import Trace
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import apex_from_text
-from aspen.dns.zones.source import RRsetKey, SourceRRset, by_key
+from aspen.dns.zones.source import by_key
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import AspenError, InputError
 from aspen.http.permissions import ALL_ZONES, ScopedCaller, TokenPermissions
@@ -33,7 +33,9 @@ from aspen.http.server.routing import Call, Caller, Route
 from aspen.http.server.service import HttpLimits, HttpService
 from aspen.operations import grants, zones
 from aspen.operations.conditions import IF_UNCHANGED
-from aspen.operations.source import EDIT_SOURCE, PLANNED
+from aspen.operations.plan_types import PlanEvent, PlannedRequest, PlanRequest, Refusal, RRsetChange, Tried
+from aspen.operations.source import EDIT_SOURCE, PLANNED, SourceChange
+from aspen.operations.zone_data import RRsetKey, SourceRRset
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.store.overlay import Layer, ReadOnlyLayer
 from aspen.state.zones.variant_reader import in_view
@@ -41,10 +43,8 @@ from aspen.zones.edit.source import read_source
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.plans.findings import Comparison
 from aspen.zones.plans.overlay import NodeFacts, PlanOverlay
-from aspen.zones.plans.types import PlanEvent, PlannedRequest, PlanRequest, Refusal, RRsetChange, Tried
 from aspen.zones.privacy import PRIVACY_RULE, Layout, find_exposures
 from aspen.zones.routes.callers import reader_for
-from aspen.zones.routes.source import SourceChange
 from aspen.zones.user_zone import read_owner
 
 Emit = Callable[[Sequence[PlanEvent]], Awaitable[None]]

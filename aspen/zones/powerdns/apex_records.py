@@ -16,8 +16,8 @@ from typing import Final
 from aspen.dns.wire.message import NS, SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import stored_values, with_stored_values
-from aspen.dns.zones.record_input import RecordChange
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
+from aspen.operations.zone_data import RecordChange, ZoneSettings
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.zones.edit.editor import ZoneEditor
 

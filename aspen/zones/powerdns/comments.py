@@ -13,9 +13,11 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import ROOT
-from aspen.dns.zones.annotation import Comment, StoredComment, read_annotation, record_id
+from aspen.dns.zones.annotation import StoredComment, read_annotation, record_id
+from aspen.operations.zone_data import Comment
+from aspen.operations.zone_types import UserRRset
 from aspen.state.zones.reader import LmdbZone
-from aspen.zones.user_zone import UserRRset, read_user_type
+from aspen.zones.user_zone import read_user_type
 
 
 def align_comments(

@@ -11,13 +11,14 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from aspen.dns.dnssec.records import NSEC3PARAM
-from aspen.dns.dnssec.rollover import PolicyChange, Stage, ZoneKeys
+from aspen.dns.dnssec.rollover import Stage, ZoneKeys
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_to_text
 from aspen.errors import HttpError, InputError, SigningKeyUnusable
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.powerdns import operations, representations

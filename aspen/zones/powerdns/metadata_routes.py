@@ -7,11 +7,11 @@ from typing import Final
 
 from aspen.dns.zones import powerdns_metadata as metadata
 from aspen.dns.zones.record_input import validate_zone_settings
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError
 from aspen.http.server.request import unquote
 from aspen.http.server.routing import Call, Handler
 from aspen.operations import Operation
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.reader import LmdbZones
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.powerdns import operations

@@ -41,15 +41,17 @@ _TSIG_KEYS: Final = SERVER_PATH + "/tsigkeys"
 _VIEWS: Final = SERVER_PATH + "/views"
 _NETWORKS: Final = SERVER_PATH + "/networks"
 _NETWORK: Final = _NETWORKS + "/{ip}/{prefixlen}"
-_ZONE_ID: Final = PathParameter(
+ZONE_ID: Final = PathParameter(
     "zone",
     "The zone's name, or `ZONE..VIEW` for a variant.",
-    reader="aspen.zones.powerdns.representations:parse_zone_id",
     slashes=False,
 )
-_VIEW_NAME: Final = PathParameter(
-    "view", "The view's name.", reader="aspen.zones.routes.types:view_from_path", slashes=False
-)
+VIEW_NAME: Final = PathParameter("view", "The view's name.", slashes=False)
+KEY_TAG: Final = PathParameter("key", "The key tag.", slashes=False)
+METADATA_KIND: Final = PathParameter("kind", "The kind of metadata.", slashes=False)
+KEY_NAME: Final = PathParameter("name", "The key's name.", slashes=False)
+NETWORK_ADDRESS: Final = PathParameter("ip", "The network's first address.", slashes=False)
+PREFIX_LENGTH: Final = PathParameter("prefixlen", "The length of the network's prefix.", slashes=False)
 _INVALID_REQUEST: Final = {422: "The request is invalid, breaks a rule, or exceeds the token's permissions."}
 # The handlers decode the bodies themselves, so that an unknown zone gives 404 even if the body is invalid.
 _ZONE_BODY: Final = Body({JSON: PowerDnsZone}, limits.POWERDNS_BODY_BYTES)
@@ -62,33 +64,25 @@ _operation: Final = partial(
     Operation, errors=_INVALID_REQUEST, right=Permission.POWERDNS, tag="powerdns", ignores_unknown=True
 )
 _zone_operation: Final = partial(
-    _operation, errors={404: "There is no such zone or key.", **_INVALID_REQUEST}, in_path=(_ZONE_ID,)
+    _operation, errors={404: "There is no such zone or key.", **_INVALID_REQUEST}, in_path=(ZONE_ID,)
 )
 _key_operation: Final = partial(
     _zone_operation,
-    in_path=(
-        _ZONE_ID,
-        PathParameter("key", "The key tag.", reader="aspen.http.server.request:unquote_text", slashes=False),
-    ),
+    in_path=(ZONE_ID, KEY_TAG),
 )
-_metadata_operation: Final = partial(
-    _zone_operation, in_path=(_ZONE_ID, PathParameter("kind", "The kind of metadata.", slashes=False))
-)
+_metadata_operation: Final = partial(_zone_operation, in_path=(ZONE_ID, METADATA_KIND))
 _tsig_key_operation: Final = partial(
     _operation,
     errors={404: "There is no such key.", **_INVALID_REQUEST},
-    in_path=(PathParameter("name", "The key's name.", slashes=False),),
+    in_path=(KEY_NAME,),
 )
 _view_operation: Final = partial(
-    _operation, errors={404: "There is no such view or zone.", **_INVALID_REQUEST}, in_path=(_VIEW_NAME,)
+    _operation, errors={404: "There is no such view or zone.", **_INVALID_REQUEST}, in_path=(VIEW_NAME,)
 )
 _network_operation: Final = partial(
     _operation,
     errors={404: "No view has this network.", **_INVALID_REQUEST},
-    in_path=(
-        PathParameter("ip", "The network's first address.", slashes=False),
-        PathParameter("prefixlen", "The length of the network's prefix.", slashes=False),
-    ),
+    in_path=(NETWORK_ADDRESS, PREFIX_LENGTH),
 )
 
 VERSIONS: Final = _operation("GET /api", "List API versions", "Only version 1 is listed.", _LIST)
@@ -323,7 +317,7 @@ REMOVE_FROM_VIEW: Final = _view_operation(
     f"DELETE {_VIEWS}/{{view}}/{{zone}}",
     "Remove a variant from its view",
     "The variant was deleted.",
-    in_path=(_VIEW_NAME, _ZONE_ID),
+    in_path=(VIEW_NAME, ZONE_ID),
     status=204,
     idempotency=Idempotency.ONE_CHANGE,
     parameters=(PUBLISH,),
@@ -347,7 +341,7 @@ def _in_view(operation: Operation) -> Operation:
         route=operation.route.replace(SERVER_PATH, SERVER_PATH + "..{view}"),
         summary=f"{operation.summary} in a view",
         errors={**operation.errors, 404: "There is no such view or zone."},
-        in_path=(_VIEW_NAME, *operation.in_path),
+        in_path=(VIEW_NAME, *operation.in_path),
     )
 
 

@@ -18,18 +18,12 @@ from aspen.dns.text.tokens import parse_name
 from aspen.dns.text.user_input import split_user_data
 from aspen.dns.wire.message import AAAA, A
 from aspen.dns.wire.name import ROOT, name_to_text, relative_to
-from aspen.dns.zones.annotation import ANNOTATION, Comment, record_key
-from aspen.dns.zones.record_input import (
-    NewZone,
-    RecordChange,
-    new_zone_records,
-    owner_from_text,
-    read_record,
-    read_type,
-)
+from aspen.dns.zones.annotation import ANNOTATION, record_key
+from aspen.dns.zones.record_input import new_zone_records, owner_from_text, read_record, read_type
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
+from aspen.operations.zone_data import Comment, NewZone, RecordChange
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.aliases.reader import ENABLE_HINT, Aliases
 from aspen.zones.aliases.reader import TYPE as ALIAS

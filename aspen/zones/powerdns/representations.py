@@ -18,12 +18,12 @@ from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.tsig import TsigKey
 from aspen.dns.zones import powerdns_metadata as metadata
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.http.server.request import unquote
+from aspen.operations.zone_data import ZoneSettings
+from aspen.operations.zone_types import UserRRset
 from aspen.state.zones.reader import LmdbZone, ZoneSummary
 from aspen.zones.powerdns.comments import align_comments
-from aspen.zones.routes.types import zone_name_from_path
-from aspen.zones.user_zone import UserRRset
+from aspen.zones.routes.paths import zone_name_from_path
 
 SERVER_PATH: Final = "/api/v1/servers/localhost"
 SERVER: Final = {

@@ -12,11 +12,11 @@ from typing import Annotated, Final
 import msgspec
 
 from aspen.base.files import DECODE_ERRORS
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.mnemonics import ALGORITHMS
 from aspen.errors import InputError
 from aspen.http.server.routing import Call
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.operations.zone_data import ChangeChannel, PolicyChange
+from aspen.state.zones.commands import Author
 
 _IS_SECONDARY: Final = {"native": False, "master": False, "primary": False, "slave": True, "secondary": True}
 _SUPPORTED_ALGORITHMS: Final = {"13": ALGORITHMS["ECDSAP256SHA256"], "15": ALGORITHMS["ED25519"]}

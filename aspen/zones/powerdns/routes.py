@@ -24,8 +24,10 @@ from aspen.errors import HttpError, InputError, ViewError, ZoneError
 from aspen.http.ignored import IgnoredInputLog
 from aspen.http.permissions import ALL_ZONES, may_read_some_variant, zone_resource
 from aspen.http.server.reply import Reply, Response
-from aspen.http.server.routing import Call, Handler, Router
+from aspen.http.server.request import unquote_text
+from aspen.http.server.routing import Call, Handler, PathReaders, Router
 from aspen.operations import JSON, Operation
+from aspen.operations.zone_types import UserRRset
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.settings import LmdbSettings
 from aspen.state.store.available_memory import available_bytes
@@ -40,6 +42,7 @@ from aspen.zones.edit.views import ViewAdmin
 from aspen.zones.powerdns import apex_records, operations, representations, swagger
 from aspen.zones.powerdns.dnssec_routes import DnssecRoutes
 from aspen.zones.powerdns.metadata_routes import MetadataRoutes
+from aspen.zones.powerdns.representations import parse_zone_id
 from aspen.zones.powerdns.requests import PowerDnsZone, decode_body
 from aspen.zones.powerdns.rrset_routes import RRsetRoutes
 from aspen.zones.powerdns.tsig_routes import TsigRoutes
@@ -48,10 +51,21 @@ from aspen.zones.powerdns.view_routes import ViewRoutes
 from aspen.zones.powerdns.zone_fields import decode_zone
 from aspen.zones.powerdns.zone_routes import ZoneRoutes
 from aspen.zones.routes.defaults import ZoneDefaults
+from aspen.zones.routes.paths import view_from_path
 from aspen.zones.routes.routes import send_zone
 from aspen.zones.routes.search import ZoneSearch, all_zones, readable_names
 from aspen.zones.secondary.transfer_client import TransferClient
-from aspen.zones.user_zone import UserRRset, UserZone
+from aspen.zones.user_zone import UserZone
+
+_PATH_READERS: Final[PathReaders] = {
+    operations.ZONE_ID: parse_zone_id,
+    operations.VIEW_NAME: view_from_path,
+    operations.KEY_TAG: unquote_text,
+    operations.METADATA_KIND: str,
+    operations.KEY_NAME: str,
+    operations.NETWORK_ADDRESS: str,
+    operations.PREFIX_LENGTH: str,
+}
 
 _RECORD_OPERATIONS: Final = (operations.CHANGE, operations.NOTIFY, operations.RECTIFY)
 """The writes that require only the permission to change some records. PowerDNS clients send NOTIFY and
@@ -121,7 +135,7 @@ class PowerDnsRoutes:
             if operation in operations.IN_VIEW:
                 server_handlers[operations.IN_VIEW[operation]] = partial(_with_server_view, guarded)
         for operation, handler in server_handlers.items():
-            router.add({operation: partial(_respond, handler)})
+            router.add({operation: partial(_respond, handler)}, _PATH_READERS)
 
     async def _with_zone_access(
         self, operation: Operation, handler: Handler, call: Call, name: ZoneName, *args: object

@@ -17,9 +17,8 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import SOA
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.powerdns_metadata import SOA_EDIT, SOA_EDIT_API, stored_value
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import RecordChange, ZoneSettings
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.tables import is_newer
 from aspen.zones.edit.editor import ZoneEditor

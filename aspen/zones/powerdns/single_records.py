@@ -15,8 +15,9 @@ from aspen.base.tasks import Pace
 from aspen.dns.text.presentation import type_name
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
-from aspen.dns.zones.record_input import RecordChange, data_key, owner_from_text
+from aspen.dns.zones.record_input import data_key, owner_from_text
 from aspen.errors import InputError
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.reader import LmdbZone
 from aspen.zones.powerdns.apex_records import hidden_types
 from aspen.zones.powerdns.record_changes import to_record_changes

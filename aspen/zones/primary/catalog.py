@@ -19,15 +19,10 @@ from aspen.base.limits import CATALOG_CHECK_MS, ZONE_CHECK_NAMES, ZONE_TTL_DEFAU
 from aspen.base.tasks import Pace
 from aspen.dns.wire.message import PTR
 from aspen.dns.wire.name import name_to_text, relative_to
-from aspen.dns.zones.record_input import (
-    NewZone,
-    RecordSet,
-    apex_from_text,
-    apply_setting_changes,
-    new_zone_records,
-)
-from aspen.dns.zones.zone import Node, ZoneSettings
+from aspen.dns.zones.record_input import apex_from_text, apply_setting_changes, new_zone_records
+from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError, with_advice
+from aspen.operations.zone_data import NewZone, RecordSet, ZoneSettings
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Consistency, propose_setting
 from aspen.state.settings import LmdbSettings

@@ -36,10 +36,11 @@ from aspen.dns.wire.notification import NotifyTarget, notify_message, parse_targ
 from aspen.dns.wire.tsig import AnswerVerifier, KnownTsigKeys, TsigError
 from aspen.dns.zones.zone import NotifyingZone
 from aspen.errors import ConfigError, DnsWireError
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Proposer
-from aspen.state.zones.commands import ChangeChannel, ZoneSecondaryStatus
+from aspen.state.zones.commands import ZoneSecondaryStatus
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.secondary_access import SecondaryAccess
 from aspen.transport.sockets import request_source

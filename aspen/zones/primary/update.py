@@ -59,12 +59,12 @@ from aspen.errors import (
     ZoneError,
     ZoneRuleError,
 )
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
 from aspen.state.zones.commands import (
     Author,
-    ChangeChannel,
     ChangeKind,
     Prerequisite,
     PrerequisiteKind,

@@ -10,7 +10,7 @@ import msgspec
 
 from aspen.dns.wire.message import AAAA, ANY, A
 from aspen.dns.zones.update_rules import UpdatePolicy, has_self_rule
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.commands import ChangeKind, RecordUpdate, ZoneUpdate
 from aspen.state.zones.reader import LmdbZones

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.update_rules import has_self_rule
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.tsig_keys import TsigKeys

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.nameserver.dht_fallback import UnknownKey
+from aspen.operations.findings import ZoneFinding
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone, first_variant

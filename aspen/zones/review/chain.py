@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
+from aspen.operations.findings import ZoneFinding
 from aspen.zones.dnssec.chain_status import ChainStatuses, describe_bogus
 from aspen.zones.dnssec.chain_warnings import ChainWarnings
 from aspen.zones.review.subject import Subject

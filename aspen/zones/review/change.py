@@ -21,12 +21,12 @@ from msgspec.structs import replace
 from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.lookup import AnswerContext
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import label_offsets, name_to_text
-from aspen.dns.zones.import_remark import ImportRemark
-from aspen.dns.zones.record_input import RecordChange, owner_from_text
+from aspen.dns.zones.record_input import owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError, Message, with_advice
+from aspen.operations.findings import ImportRemark, ZoneFinding
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view

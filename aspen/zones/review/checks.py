@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from aspen.dns.answer.zone_check import ZoneFinding
+from aspen.operations.findings import ZoneFinding
 from aspen.zones.review import access, aliases, chain, delegations, denial, origins, overdue, variants
 from aspen.zones.review.subject import Check, Subject
 

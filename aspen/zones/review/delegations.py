@@ -7,11 +7,11 @@ from itertools import islice
 
 from aspen.base import limits
 from aspen.dns.answer.lookup import get_parent_name
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import dname_above
+from aspen.operations.findings import ZoneFinding
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES
 from aspen.state.zones.history import has_history

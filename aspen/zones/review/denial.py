@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.signer import check_iterations
 from aspen.dns.wire.name import name_to_text
+from aspen.operations.findings import ZoneFinding
 from aspen.zones.review.subject import Subject
 
 

@@ -8,11 +8,11 @@ from typing import Final
 
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.service_names import is_service_name
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import ROOT, name_from_text, name_to_text, relative_to
 from aspen.dns.zones.placeholder import has_addresses
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import ZoneReader
+from aspen.operations.findings import ZoneFinding
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import STORED_ALIASES, read_aliases
 from aspen.zones.aliases.reader import TYPE as ALIAS

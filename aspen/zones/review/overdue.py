@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import label_offsets
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.operations.findings import ZoneFinding
 from aspen.state.overdue_work import OVERDUE_WORK, OverdueWork
 from aspen.state.settings import LmdbSettings
 from aspen.zones.review.subject import Subject

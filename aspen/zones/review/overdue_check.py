@@ -6,9 +6,10 @@ import msgspec
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.variant_name import ZoneName
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_types import ZoneChecked
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
@@ -16,7 +17,6 @@ from aspen.zones.aliases.failures import best_explanation
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.review.overdue import check_overdue_work
 from aspen.zones.review.subject import Reader, Subject
-from aspen.zones.review.zone_check import ZoneChecked
 
 
 async def check_overdue(zones: LmdbZones, aliases: Aliases, name: ZoneName, reader: Reader) -> ZoneChecked:

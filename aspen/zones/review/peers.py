@@ -10,8 +10,8 @@ from aspen.dns.wire.notification import parse_target
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError
+from aspen.operations.zone_data import ZoneSettings
 
 Views = Mapping[str, ViewDefinition]
 

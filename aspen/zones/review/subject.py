@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 
 from aspen.dns.answer.explain import Redirects, no_redirects
 from aspen.dns.answer.lookup import AnswerContext
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.audience import Audience
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import with_advice
+from aspen.operations.findings import ZoneFinding
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 

@@ -11,13 +11,15 @@ from aspen.dns.answer.variant_check import (
     check_variant,
     same_as_zone,
 )
-from aspen.dns.answer.zone_check import TARGET_OFFSETS, ZoneFinding, check_zone
+from aspen.dns.answer.zone_check import TARGET_OFFSETS, check_zone
 from aspen.dns.wire.message import AAAA, ALIAS, DS, HTTPS, NS, SVCB, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.record_input import RecordChange, owner_from_text, read_type
+from aspen.dns.zones.record_input import owner_from_text, read_type
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, inherits
 from aspen.dns.zones.zone import WILDCARD, Node
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE

@@ -13,11 +13,13 @@ import msgspec
 from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.explain import OutsideName
-from aspen.dns.answer.zone_check import Level, ZoneFinding, check_signatures, check_zone
+from aspen.dns.answer.zone_check import check_signatures, check_zone
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError
+from aspen.operations.findings import Level, ZoneFinding
+from aspen.operations.zone_types import ZoneChecked
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
 from aspen.state.zones.variant_reader import VariantZone, in_view
@@ -30,25 +32,6 @@ from aspen.zones.review.subject import Reader, Subject
 
 Checkpoint = Callable[[], Awaitable[None]]
 """Called between batches of names. It raises an exception if nobody waits for the result any more."""
-
-
-class ZoneChecked(msgspec.Struct, frozen=True):
-    zone: str
-    serial: int
-    problems: int
-    warnings: int
-    findings: tuple[ZoneFinding, ...]
-    """The first findings, with problems before warnings."""
-    more: int
-    """The number of findings that aren't listed."""
-    view: str | msgspec.UnsetType = msgspec.UNSET
-    """The view whose variant was checked. It is omitted if the zone itself was."""
-    network: str | msgspec.UnsetType = msgspec.UNSET
-    """The view's network that contains the address in `as`."""
-    differing_names: int | msgspec.UnsetType = msgspec.UNSET
-    """The number of names at which the variant stores something."""
-    unchecked_variants: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The zone's variants, which need their own checks. It is omitted with `as`, or if there are none."""
 
 
 class ZoneChecker:

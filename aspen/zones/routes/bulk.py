@@ -9,38 +9,27 @@ from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
-import msgspec
 from msgspec.structs import asdict
 
-from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.zones.import_remark import ImportRemark
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import bulk as operations
+from aspen.operations.bulk_types import AddressChange, AddressReplaced, Pasted
+from aspen.operations.findings import ImportRemark, ZoneFinding
+from aspen.operations.zone_data import RecordChange
+from aspen.operations.zone_types import Change, DryRun, RecordChanges, RecordsChanged
 from aspen.operations.zones import CHANGE, DRY_RUNS
 from aspen.state.audit.actor import allow_publishing
 from aspen.state.ports import Consistency, Proposer
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
-from aspen.zones.bulk.address_replacement import Access, AddressChange, AddressReplaced, AddressReplacement
+from aspen.zones.bulk.address_replacement import Access, AddressReplacement
 from aspen.zones.bulk.pasting import Paste, read_paste
-from aspen.zones.bulk.ptr import PtrOffer
 from aspen.zones.edit.editor import ZoneEditor
-from aspen.zones.edit.expected import Change
 from aspen.zones.routes.callers import user_for
-from aspen.zones.routes.types import DryRun, RecordChanges, RecordsChanged, ZoneChanged
-
-
-class Pasted(ZoneChanged, frozen=True, omit_defaults=True):
-    warnings: tuple[ImportRemark, ...] = ()
-    """Lines that were skipped or corrected, and the new findings of the zone check, whose `line` is 0."""
-    notes: tuple[str, ...] = ()
-    """How the names without a final dot were read."""
-    ptr: list[PtrOffer] | msgspec.UnsetType = msgspec.UNSET
-    """If the request had `ptr`, what became of each PTR record that wasn't right already."""
+from aspen.zones.routes.paths import ZONE_READERS
 
 
 class BulkRoutes:
@@ -59,7 +48,8 @@ class BulkRoutes:
                 operations.DRY_RUNS[operations.PASTE]: self.dry_run_paste,
                 operations.REPLACE_ADDRESS: self.replace_address,
                 operations.DRY_RUNS[operations.REPLACE_ADDRESS]: self.dry_run_replace_address,
-            }
+            },
+            ZONE_READERS,
         )
 
     async def paste(self, call: Call, name: ZoneName, text_untrusted: bytes) -> Pasted:

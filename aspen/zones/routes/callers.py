@@ -7,7 +7,8 @@ from functools import partial
 from aspen.errors import HttpError
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Caller
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.operations.zone_data import ChangeChannel
+from aspen.state.zones.commands import Author
 from aspen.zones.admin import User
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Final
 
-import msgspec
-
-from aspen.base.limits import ZONE_SETTING_ENTRIES
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.http.server.routing import Call, Router
 from aspen.operations import zones
+from aspen.operations.zone_types import Defaults
 from aspen.state.ports import Proposer, propose_setting
 from aspen.state.setting_kinds import Codec, Description, Setting
 from aspen.state.settings import LmdbSettings
@@ -20,11 +18,6 @@ DEFAULT_NAMESERVERS: Final = Setting[tuple[str, ...]](
     Codec(lambda names: " ".join(names).encode(), lambda encoded: tuple(encoded.decode().split())),
     audit=Description("default_nameservers", lambda names: {"name server": names}),
 )
-
-
-class Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    nameservers: Annotated[tuple[str, ...], msgspec.Meta(max_length=ZONE_SETTING_ENTRIES)]
-    """Fully qualified domain names."""
 
 
 class ZoneDefaults:

@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 from aspen.base import limits
 from aspen.base.tasks import Pace
 from aspen.dns.answer.change_check import check_change
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.records import KEY_TYPES
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.wire.rrset import RRset
@@ -26,12 +25,15 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.diff import compare
 from aspen.dns.zones.record_input import apex_from_text, owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.variants import ABSENT, RRsetState
+from aspen.dns.zones.variants import ABSENT
 from aspen.dns.zones.zone import Node, canonical_order
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call, Router
 from aspen.operations import Operation, bulk
 from aspen.operations import zones as operations
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import RRsetState
+from aspen.operations.zone_types import DryRun, RRsetDifference, UserRRset
 from aspen.state.commands import Command, Result, encode_command
 from aspen.state.idempotency.attempt import part_of
 from aspen.state.machine import Machine
@@ -62,9 +64,9 @@ from aspen.zones.review.origins import check_records_below_origins, without_gene
 from aspen.zones.review.subject import Subject
 from aspen.zones.review.variants import check_layers
 from aspen.zones.routes.callers import reader_for, user_for
-from aspen.zones.routes.types import DryRun, RRsetDifference
+from aspen.zones.routes.paths import ZONE_READERS
 from aspen.zones.routes.variants import stored_rrsets
-from aspen.zones.user_zone import UserRRset, UserZone, annotation_rrset, record_sets
+from aspen.zones.user_zone import UserZone, annotation_rrset, record_sets
 
 
 class DryRunProposer:
@@ -133,7 +135,7 @@ class DryRunParts(NamedTuple):
 def add_dry_runs(router: Router, begin: Callable[[], DryRunParts]) -> None:
     """Add the dry-run routes. `begin` is called for each dry run."""
     for operation, dry_run_operation in (operations.DRY_RUNS | {bulk.COPY: bulk.DRY_RUNS[bulk.COPY]}).items():
-        router.add({dry_run_operation: partial(_run, begin, operation)})
+        router.add({dry_run_operation: partial(_run, begin, operation)}, ZONE_READERS)
 
 
 async def _run(begin: Callable[[], DryRunParts], operation: Operation, call: Call, *args: Any) -> DryRun:

@@ -25,7 +25,6 @@ from aspen.base.ratelimit import Rate, RateLimiter, rate_limit_key, retry_after
 from aspen.dns.text.presentation import format_rdata, type_name
 from aspen.dns.wire.message import AAAA, CNAME, MX, A
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.zone import WILDCARD, Node
 from aspen.errors import HttpError, InputError, ZoneError
@@ -36,10 +35,11 @@ from aspen.http.server.forwarded import ClientAddressResolver
 from aspen.http.server.reply import Reply, text_reply
 from aspen.http.server.routing import Call, Caller
 from aspen.operations import TEXT, Body, Exempt, Operation, Permission
+from aspen.operations.zone_data import ChangeChannel, RecordChange
 from aspen.state.audit.actor import acting_as
 from aspen.state.audit.commands import Actor
 from aspen.state.ports import Consistency
-from aspen.state.zones.commands import Author, ChangeChannel, ChangeKind, RecordUpdate
+from aspen.state.zones.commands import Author, ChangeKind, RecordUpdate
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import in_view
 from aspen.state.zones.view_reader import ViewReader

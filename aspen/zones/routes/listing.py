@@ -10,11 +10,11 @@ from aspen.base.tasks import Pace
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import Node
+from aspen.operations.zone_types import RecordList, UserRRset
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
-from aspen.zones.routes.types import RecordList, with_address
 from aspen.zones.routes.variants import VariantListing
-from aspen.zones.user_zone import UserRRset, UserZone, json_bytes
+from aspen.zones.user_zone import UserZone, json_bytes, with_address
 
 _NAMES_PER_YIELD: Final = 16
 """Listing records yields to the event loop after this many names."""

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Final
-
-import msgspec
 
 from aspen.base.tasks import Pace
 from aspen.dns.text import lenient
@@ -14,68 +11,15 @@ from aspen.dns.text.presentation import format_rdata
 from aspen.dns.text.reverse import address_of, network_of
 from aspen.dns.wire.message import ALIAS
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import (
-    RecordChange,
-    apex_from_text,
-    owner_from_text,
-    read_alias,
-    read_record,
-    read_type,
-)
+from aspen.dns.zones.record_input import apex_from_text, owner_from_text, read_alias, read_record, read_type
 from aspen.dns.zones.variant_name import check_view_name
 from aspen.errors import InputError, ZoneError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Call
+from aspen.operations.reverse import Parsed, ParsedRecord, ParsedZone, Typed, TypedRecord
+from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import in_view
-
-# One request to `/v1/parse` has at most this many records, and this many names that aren't saved yet.
-_PARSE_RECORDS: Final = 100
-# The maximum length of the name, the type and the data of each of those records.
-_PARSE_NAME_CHARS: Final = 1_024
-_PARSE_DATA_CHARS: Final = 262_144
-
-
-_Name = Annotated[str, msgspec.Meta(max_length=_PARSE_NAME_CHARS)]
-
-
-class TypedRecord(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    name: _Name
-    type: _Name
-    data: Annotated[str, msgspec.Meta(max_length=_PARSE_DATA_CHARS)]
-
-
-class Typed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    zone: _Name
-    """A domain name, a URL or a network. The zone doesn't have to exist."""
-    records: Annotated[tuple[TypedRecord, ...], msgspec.Meta(max_length=_PARSE_RECORDS)] = ()
-    """Records for the zone. If a network has several zones, they are read for the first."""
-    unsaved_names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=_PARSE_RECORDS)] = ()
-    """Absolute names that count as existing in the zone, in addition to its stored names."""
-    view: _Name = ""
-    """The view whose names count as existing, if the records are for a variant."""
-
-
-class ParsedZone(msgspec.Struct, frozen=True):
-    name: str
-    network: str = ""
-    """The network of a reverse zone. It is empty for any other zone."""
-
-
-class ParsedRecord(msgspec.Struct, frozen=True):
-    name: str = ""
-    """The absolute owner name."""
-    data: str = ""
-    """The data with absolute names. It is in its canonical form, unless a change would reject it."""
-    address: str = ""
-    """The address that the owner name stands for, if it is a reverse name."""
-    error: str = ""
-    """Why a name can't be read. If this is set, the other fields are empty."""
-
-
-class Parsed(msgspec.Struct, frozen=True):
-    zones: tuple[ParsedZone, ...]
-    records: tuple[ParsedRecord, ...]
 
 
 async def parse(zones: LmdbZones, call: Call, typed: Typed) -> Parsed:

@@ -8,15 +8,10 @@ from aspen.http.permissions import may_know, zone_resource
 from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import reverse as operations
+from aspen.operations.reverse import NewReverseZones, ReverseZones, ReverseZonesCreated
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
-from aspen.zones.bulk.reverse_zones import (
-    NewReverseZones,
-    ReverseZones,
-    ReverseZonesCreated,
-    create_reverse_zones,
-    find_reverse_zones,
-)
+from aspen.zones.bulk.reverse_zones import create_reverse_zones, find_reverse_zones
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.routes.callers import user_for
 from aspen.zones.routes.parse import parse

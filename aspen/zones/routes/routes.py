@@ -19,11 +19,10 @@ from msgspec.structs import asdict
 from aspen.base import limits
 from aspen.base.spool import Spool
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.acl import AclWarning, acl_warnings
-from aspen.dns.zones.record_input import NewZone, apex_from_text, zone_name_from_text
+from aspen.dns.zones.acl import acl_warnings
+from aspen.dns.zones.record_input import apex_from_text, zone_name_from_text
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import HttpError, ZoneError
 from aspen.http.audit_notes import record_note
@@ -33,6 +32,27 @@ from aspen.http.server.request import bad_query, freshness_headers
 from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
+from aspen.operations.dnssec_types import ImportedKeys, KeyImport, KeyList, SigningStatus, SigningStep
+from aspen.operations.findings import AclWarning, ZoneFinding
+from aspen.operations.zone_data import NewZone
+from aspen.operations.zone_types import (
+    AllZoneSettings,
+    CatalogPrimaries,
+    ImportList,
+    ImportProgress,
+    Primaries,
+    RecordChanges,
+    RecordList,
+    RecordsChanged,
+    SecondaryDetails,
+    SettingsChange,
+    ZoneChecked,
+    ZoneDeleted,
+    ZoneDetails,
+    ZoneImported,
+    ZoneList,
+    ZoneProgress,
+)
 from aspen.state.audit.actor import allow_publishing
 from aspen.state.audit.commands import DNSSEC, Note
 from aspen.state.ports import Consistency, Proposer
@@ -42,32 +62,24 @@ from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.state.zones.variant_reader import VariantZone, in_view, zones_in_view
 from aspen.zones.admin import ImportOptions, ZoneAdmin
 from aspen.zones.aliases.reader import Aliases
-from aspen.zones.dnssec.admin import DnssecAdmin, ImportedKeys
-from aspen.zones.dnssec.status import SigningStatus
+from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult, resume_import
 from aspen.zones.review.change import as_message
 from aspen.zones.review.overdue_check import check_overdue
-from aspen.zones.review.zone_check import ZoneChecked, ZoneChecker
-from aspen.zones.routes import types
+from aspen.zones.review.zone_check import ZoneChecker
 from aspen.zones.routes.callers import reader_for, user_for
 from aspen.zones.routes.history import HistoryRoutes
 from aspen.zones.routes.listing import RecordListing
+from aspen.zones.routes.paths import ZONE_READERS
 from aspen.zones.routes.reverse import ReverseRoutes
 from aspen.zones.routes.search import readable_names
-from aspen.zones.routes.types import (
-    RecordList,
-    SecondaryDetails,
-    ZoneDetails,
-    ZoneList,
-)
 from aspen.zones.routes.variants import match_client
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.catalog_admin import CatalogAdmin
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.secondary.transfer_client import TransferClient, parse_primary
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
-from aspen.zones.signing.progress import ZoneProgress
 from aspen.zones.user_zone import export_zone, read_owner, read_user_type
 from aspen.zones.variants.stage import require_view
 
@@ -134,7 +146,9 @@ class ZoneRoutes:
             changes_zone = (
                 operation.right in (Permission.ZONE, Permission.RECORDS) and operation.method != "GET"
             )
-            router.add({operation: partial(self._guard_catalog, handler) if changes_zone else handler})
+            router.add(
+                {operation: partial(self._guard_catalog, handler) if changes_zone else handler}, ZONE_READERS
+            )
 
     async def _guard_view(self, handler: Handler, call: Call, name: ZoneName, *body: object) -> object:
         """Call `handler`, unless `name` refers to a view that doesn't exist."""
@@ -213,17 +227,17 @@ class ZoneRoutes:
         with self._read(name) as zone:
             return self._zone_details(zone, call.caller)
 
-    async def configure(self, call: Call, apex: bytes, change: types.SettingsChange) -> ZoneDetails:
+    async def configure(self, call: Call, apex: bytes, change: SettingsChange) -> ZoneDetails:
         if "notify" in change.settings:
             # Whoever sets `notify` can make the node send messages to any address and use any TSIG key.
             call.caller.require_access(ALL_ZONES, write=True)
         _, findings = await self._admin_for(call).configure(apex, change.settings)
         return self._zone_response(call, apex, findings)
 
-    async def delete(self, call: Call, name: ZoneName) -> types.ZoneDeleted:
+    async def delete(self, call: Call, name: ZoneName) -> ZoneDeleted:
         outcome = await self._admin_for(call).delete(name)
         result = outcome.result
-        return types.ZoneDeleted(str(name), result.serial, result.changed, outcome.warnings, outcome.variants)
+        return ZoneDeleted(str(name), result.serial, result.changed, outcome.warnings, outcome.variants)
 
     # --- records ------------------------------------------------------------------------------
 
@@ -238,7 +252,7 @@ class ZoneRoutes:
             listing = RecordListing(zone, rrtype, inactive=query["inactive"], differences=differences)
             return await listing.page(owner, after, query["limit"])
 
-    async def change(self, call: Call, name: ZoneName, body: types.RecordChanges) -> types.RecordsChanged:
+    async def change(self, call: Call, name: ZoneName, body: RecordChanges) -> RecordsChanged:
         apex = name.apex
         rrsets = ((read_owner(change.name, apex), change.type) for change in body.changes)
         call.caller.require_record_access(apex, rrsets, name.view)
@@ -247,18 +261,16 @@ class ZoneRoutes:
         outcome = await self._admin_for(call).change(name, body.changes, ptr=body.ptr)
         result = outcome.result
         ptr = outcome.ptr if body.ptr else msgspec.UNSET
-        return types.RecordsChanged(
+        return RecordsChanged(
             str(name), result.serial, result.changed, outcome.lookups, ptr, outcome.warnings
         )
 
     # --- whole zones --------------------------------------------------------------------------
 
-    async def imports(self, call: Call, name: ZoneName) -> types.ImportList:
+    async def imports(self, call: Call, name: ZoneName) -> ImportList:
         """Report the progress of a zone's imports, on all nodes, and of its transfers to this node."""
         apex = name.apex
-        progress = [
-            types.ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)
-        ]
+        progress = [ImportProgress(stage.records, stage.next_sequence) for stage in self._zones.imports(apex)]
         received = self._transfers.progress(apex)
         current = self._changes.signing.jobs.progress(apex)
         if current is None and progress:  # A transfer is stored only after it has arrived completely.
@@ -266,15 +278,15 @@ class ZoneRoutes:
             current = ZoneProgress("storing", stored, max(received, default=None))
         elif current is None and received:
             current = ZoneProgress("receiving", max(received))
-        progress += [types.ImportProgress(records) for records in received]
+        progress += [ImportProgress(records) for records in received]
         call.headers = freshness_headers(self._proposer) | call.headers
-        return types.ImportList(tuple(progress), current or msgspec.UNSET)
+        return ImportList(tuple(progress), current or msgspec.UNSET)
 
-    async def import_zone(self, call: Call, name: ZoneName) -> types.ZoneImported:
+    async def import_zone(self, call: Call, name: ZoneName) -> ZoneImported:
         query = call.query
         options = _import_options(call)
         if (earlier := await resume_import(self._changes, name.apex)) is not None:
-            return types.ZoneImported(str(name), earlier.serial, earlier.changed)
+            return ZoneImported(str(name), earlier.serial, earlier.changed)
         admin = self._admin_for(call)
         if "from" in query:
             async with self._transfers.transfer(name.apex, parse_primary(query["from"])) as transfer:
@@ -290,18 +302,18 @@ class ZoneRoutes:
             raise
         return _import_response(name, result)
 
-    async def create_copy(self, call: Call, apex: bytes) -> types.ZoneImported:
+    async def create_copy(self, call: Call, apex: bytes) -> ZoneImported:
         if "source" not in call.query:
             raise bad_query("the parameter source is required")
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         if (earlier := await self._changes.resume(apex)) is not None:
             await inherit_nsec3param(self._proposer, self._zones, apex, source.apex)
-            return types.ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
+            return ZoneImported(name_to_text(apex), earlier.serial, earlier.changed)
         result = await self._admin_for(call).copy(source, apex, keep_targets=call.query["keep_targets"])
         return _import_response(ZoneName(apex), result)
 
-    async def make_secondary(self, call: Call, apex: bytes, body: types.Primaries) -> ZoneDetails:
+    async def make_secondary(self, call: Call, apex: bytes, body: Primaries) -> ZoneDetails:
         findings = await self._admin_for(call).make_secondary(
             self._secondary_zones, apex, body.primaries, replace=body.replace, settings=body.settings
         )
@@ -315,7 +327,7 @@ class ZoneRoutes:
         await self._secondary_zones.retransfer(apex, user_for(call.caller).author)
         return self._zone_response(call, apex)
 
-    async def consume_catalog(self, call: Call, apex: bytes, body: types.CatalogPrimaries) -> ZoneDetails:
+    async def consume_catalog(self, call: Call, apex: bytes, body: CatalogPrimaries) -> ZoneDetails:
         await self._catalog_admin.consume(apex, body.primaries, user_for(call.caller).author, body.query_acl)
         warnings = await self._catalog_admin.warnings(apex)
         details = self._zone_response(call, apex)
@@ -329,7 +341,7 @@ class ZoneRoutes:
         await self._catalog_admin.confirm_removals(apex)
         return self._zone_response(call, apex)
 
-    async def create_catalog(self, call: Call, apex: bytes, body: types.SettingsChange) -> ZoneDetails:
+    async def create_catalog(self, call: Call, apex: bytes, body: SettingsChange) -> ZoneDetails:
         findings = await self._admin_for(call).create_catalog(apex, body.settings)
         return self._zone_response(call, apex, findings)
 
@@ -384,7 +396,7 @@ class ZoneRoutes:
         await call.wait_for_consistency(self._proposer)
         return await self._dnssec_admin.status(apex)
 
-    async def secure(self, call: Call, apex: bytes, body: types.SigningStep) -> SigningStatus:
+    async def secure(self, call: Call, apex: bytes, body: SigningStep) -> SigningStatus:
         if body.step == "rollover":
             return await self._dnssec_admin.roll_over(apex, Role[body.role.upper()])
         if body.step == "check-parent":
@@ -400,7 +412,7 @@ class ZoneRoutes:
     async def unsecure(self, call: Call, apex: bytes) -> SigningStatus:
         return await self._dnssec_admin.unsecure(apex, force=call.query["force"])
 
-    async def signing_keys(self, call: Call, apex: bytes) -> types.KeyList:
+    async def signing_keys(self, call: Call, apex: bytes) -> KeyList:
         private = call.query["private"]
         if private and call.caller.is_scoped:
             raise HttpError(403, "no_right", "a token with limited permissions may not read private keys")
@@ -408,9 +420,9 @@ class ZoneRoutes:
         keys = self._dnssec_admin.list_keys(apex, private=private)
         if private and keys:
             await record_note(self._proposer, Note(DNSSEC, "keys_exported", apex=apex))
-        return types.KeyList(keys)
+        return KeyList(keys)
 
-    async def import_keys(self, call: Call, apex: bytes, body: types.KeyImport) -> ImportedKeys:
+    async def import_keys(self, call: Call, apex: bytes, body: KeyImport) -> ImportedKeys:
         keys = [StoredKey(key.private_key, key.algorithm, Role[key.role.upper()]) for key in body.keys]
         return await self._dnssec_admin.import_keys(apex, keys)
 
@@ -455,7 +467,7 @@ class ZoneRoutes:
             counters.serial,
             counters.records,
             counters.changed_at_ms,
-            types.AllZoneSettings(**asdict(zone.settings)),
+            AllZoneSettings(**asdict(zone.settings)),
             self._keys.missing(zone.settings),
             signed,
             _secondary_details(zone.secondary_status),
@@ -559,5 +571,5 @@ def _import_options(call: Call) -> ImportOptions:
     )
 
 
-def _import_response(name: ZoneName, result: ImportResult) -> types.ZoneImported:
-    return types.ZoneImported(str(name), result.serial, result.changed, result.warnings, result.scope)
+def _import_response(name: ZoneName, result: ImportResult) -> ZoneImported:
+    return ZoneImported(str(name), result.serial, result.changed, result.warnings, result.scope)

@@ -17,9 +17,10 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
+from aspen.operations.zone_types import UserRRset
 from aspen.state.zones.reader import LmdbZone, LmdbZones, ZoneSummary
 from aspen.state.zones.variant_reader import VariantZone, in_view
-from aspen.zones.user_zone import UserRRset, UserZone, json_bytes
+from aspen.zones.user_zone import UserZone, json_bytes
 
 
 class SearchHit(NamedTuple):

@@ -9,21 +9,28 @@ import msgspec
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
-from aspen.dns.answer.zone_check import ZoneFinding
 from aspen.dns.dnssec.keys import Role
 from aspen.dns.dnssec.records import NSEC3PARAM
-from aspen.dns.dnssec.rollover import PolicyChange, Stage
+from aspen.dns.dnssec.rollover import Stage
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_to_text
-from aspen.dns.zones.record_input import RecordChange
-from aspen.dns.zones.source import SourceRRset, by_key, from_node
+from aspen.dns.zones.source import by_key, from_node
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError, ZoneError, ZoneRuleError
 from aspen.http.permissions import ALL_ZONES
 from aspen.http.server.reply import Response
 from aspen.http.server.routing import Call, Router
-from aspen.operations.source import APPLY_CONTEXT, EDIT_SOURCE, SOURCE
+from aspen.operations.source import (
+    APPLY_CONTEXT,
+    EDIT_SOURCE,
+    SOURCE,
+    ApplyContext,
+    DeletedZone,
+    SourceChange,
+    SourceChanged,
+    ZoneSource,
+)
+from aspen.operations.zone_data import PolicyChange, RecordChange, SourceRRset
 from aspen.state.zones.aliases import read_aliases
 from aspen.state.zones.history import HistoryTable
 from aspen.state.zones.reader import LmdbZone
@@ -34,6 +41,7 @@ from aspen.zones.edit.source import read_source, source_edit
 from aspen.zones.lookup.audiences import Clients
 from aspen.zones.review.change import Review
 from aspen.zones.routes.callers import reader_for, user_for
+from aspen.zones.routes.paths import ZONE_READERS
 from aspen.zones.routes.routes import send_zone
 from aspen.zones.secondary.catalog_state import ConsumedCatalogs
 from aspen.zones.signing.placement import Placement
@@ -41,54 +49,6 @@ from aspen.zones.user_zone import read_owner
 from aspen.zones.variants.stage import require_view
 
 _SELECTABLE_ALGORITHMS: Final[dict[int, Literal[13, 15]]] = {13: 13, 15: 15}
-
-
-class ZoneSource(msgspec.Struct):
-    signing: PolicyChange | None = None
-    """The policy with which Aspen signs the zone. It is null if Aspen doesn't, or is about to stop."""
-    member_query_acl: tuple[str, ...] = ()
-    """For a consumed catalog, the default query ACL of its members."""
-    shadows: bool = False
-    """True for a variant that keeps the variant of an enclosing view from its clients."""
-    maintained: list[SourceRRset] = []
-    """The cluster's own records, such as delegations, apart from signatures and ALIAS addresses."""
-    rrsets: list[SourceRRset] = []
-
-
-class SourceChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    before: tuple[SourceRRset, ...]
-    """The RRsets to replace or delete, as they were read."""
-    after: tuple[SourceRRset, ...]
-    """The RRsets to write. Those that aren't in `before` must not exist yet."""
-
-
-class SourceChanged(msgspec.Struct, frozen=True):
-    zone: str
-    serial: int
-    warnings: tuple[ZoneFinding, ...]
-    """How the change may break a view."""
-
-
-class DeletedZone(msgspec.Struct, frozen=True):
-    number: int
-    """The deletion's number in the zone's history. Undoing it restores the zone."""
-    serial: int
-    signed: bool
-    settings: ZoneSettings
-    variants: tuple[str, ...]
-    aliases: dict[str, str]
-    """By name, the targets of its ALIAS records, which restoring the zone sets anew."""
-
-
-class ApplyContext(msgspec.Struct, frozen=True):
-    alias_outside: bool
-    """True if this node follows ALIAS targets that the cluster doesn't serve."""
-    origins: tuple[str, ...]
-    """This node's pkarr origins that the caller may read. It generates names below them."""
-    deleted_zones: dict[str, DeletedZone]
-    """By name, the deleted primary zones that the history still has, and that the caller may read."""
-    trusts_subnets: bool
-    """True if this node lets some resolvers select views by EDNS Client Subnet."""
 
 
 class SourceRoutes:
@@ -99,7 +59,7 @@ class SourceRoutes:
         self._zones = dnssec.changes.zones
 
     def add_routes(self, router: Router) -> None:
-        router.add({SOURCE: self.get, EDIT_SOURCE: self.edit, APPLY_CONTEXT: self.context})
+        router.add({SOURCE: self.get, EDIT_SOURCE: self.edit, APPLY_CONTEXT: self.context}, ZONE_READERS)
 
     async def context(self, call: Call) -> ApplyContext:
         await call.wait_for_consistency(self._changes.proposer)

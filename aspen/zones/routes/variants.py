@@ -17,7 +17,6 @@ from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses, without_pl
 from aspen.dns.zones.variants import (
     NO_ANNOTATION,
     WHOLE_NAME,
-    RRsetState,
     hidden_types,
     pair_walks,
     rrset_state,
@@ -26,13 +25,15 @@ from aspen.dns.zones.variants import (
 from aspen.dns.zones.views import parse_address
 from aspen.dns.zones.zone import Node
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import RRsetState
+from aspen.operations.zone_types import UserRRset
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.aliases import Alias
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 from aspen.zones.aliases.reader import TYPE as ALIAS_TYPE
-from aspen.zones.user_zone import UserRRset, UserZone, annotated_rrset
+from aspen.zones.user_zone import UserZone, annotated_rrset
 
 
 def hidden_rrset(owner: bytes, rrtype: int) -> UserRRset:

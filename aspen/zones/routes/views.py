@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import ip_address
-from typing import Annotated, Any
 
 import msgspec
 
-from aspen.base import limits
 from aspen.base.eventual import resolve
 from aspen.base.networks import UNKNOWN_ADDRESS
 from aspen.dns.answer.respond import DnsTransport
@@ -26,76 +25,34 @@ from aspen.nameserver.dht_fallback import answer_with_lookups
 from aspen.nameserver.doh import build_query_from_parameters, decode_dns_parameter, response_to_json
 from aspen.nameserver.forward import needs_deferring
 from aspen.operations import views
+from aspen.operations.views import (
+    LookupStep,
+    MatchedView,
+    QueryAnswered,
+    ViewDeleted,
+    ViewDetails,
+    ViewInput,
+    ViewList,
+    ViewStored,
+)
 from aspen.state.idempotency.attempt import has_taken_effect
 from aspen.state.ports import Proposer
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tsig_keys import TsigKeys
 from aspen.zones.edit.views import ViewAdmin
-from aspen.zones.lookup.steps import LookupStep, describe_query
+from aspen.zones.lookup.steps import describe_query
 from aspen.zones.primary.handler import PrimaryHandler
 from aspen.zones.review.views import ReviewedViews
 from aspen.zones.routes.callers import reader_for
+from aspen.zones.routes.paths import view_from_path
 
 
-class ViewInput(msgspec.Struct, forbid_unknown_fields=True):
-    networks: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_NETWORKS)] | None = None
-    """Queries from these networks are answered from the view. A leading `!` excludes a network."""
-    keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_KEYS)] | None = None
-    """Queries, transfers and updates that are signed with one of these TSIG keys use the view."""
-    secondaries: Annotated[tuple[str, ...], msgspec.Meta(max_length=limits.VIEW_SECONDARIES)] | None = None
-    """Transfers and updates from these addresses use the view."""
-
-    def applied_to(self, old: ViewDefinition) -> ViewDefinition:
-        return ViewDefinition(
-            networks=old.networks if self.networks is None else self.networks,
-            keys=old.keys if self.keys is None else self.keys,
-            secondaries=old.secondaries if self.secondaries is None else self.secondaries,
-        )
-
-
-class ViewDetails(msgspec.Struct):
-    name: str
-    networks: tuple[str, ...]
-    keys: tuple[str, ...]
-    secondaries: tuple[str, ...]
-    zones: tuple[str, ...]
-    """The zones that have a variant for the view."""
-    private_zones: tuple[str, ...]
-    """The zones whose setting `views` names the view."""
-
-
-class ViewStored(ViewDetails):
-    created: bool
-    warnings: tuple[str, ...]
-
-
-class ViewList(msgspec.Struct):
-    views: list[ViewDetails]
-
-
-class ViewDeleted(msgspec.Struct):
-    name: str
-
-
-class MatchedView(msgspec.Struct):
-    view: str
-    network: str
-    """The view's longest network that holds the address. It is empty if the key has selected the view."""
-
-
-class QueryAnswered(msgspec.Struct):
-    views: list[MatchedView]
-    """The client's views. A zone is served as its variant for the first of them that it has one for."""
-    message: bytes
-    """The DNS response in wire format."""
-    response: dict[str, Any]
-    """The same response in the format of `/resolve`."""
-    steps: list[LookupStep]
-    """What has led to the response, in order."""
-    address: str
-    """The client's address. It is empty if only a key was given."""
-    has_views: bool
-    """Whether the cluster has any views."""
+def _changed_view(change: ViewInput, old: ViewDefinition) -> ViewDefinition:
+    return ViewDefinition(
+        networks=old.networks if change.networks is None else change.networks,
+        keys=old.keys if change.keys is None else change.keys,
+        secondaries=old.secondaries if change.secondaries is None else change.secondaries,
+    )
 
 
 class ViewRoutes:
@@ -105,8 +62,13 @@ class ViewRoutes:
         self._proposer = proposer
 
     def add_routes(self, router: Router) -> None:
-        router.add({views.VIEWS: self.show_all, views.VIEW: self.show, views.DELETE_VIEW: self.delete})
-        router.add({views.SET_VIEW: self.replace, views.CHANGE_VIEW: self.change})
+        router.add(
+            {views.VIEWS: self.show_all, views.VIEW: self.show, views.DELETE_VIEW: self.delete},
+            {views.VIEW_NAME: view_from_path},
+        )
+        router.add(
+            {views.SET_VIEW: self.replace, views.CHANGE_VIEW: self.change}, {views.VIEW_NAME: view_from_path}
+        )
 
     async def show_all(self, call: Call) -> ViewList:
         await call.wait_for_consistency(self._proposer)
@@ -121,7 +83,7 @@ class ViewRoutes:
         return await self.change(call, name, complete)
 
     async def change(self, call: Call, name: str, body: ViewInput) -> ViewStored:
-        change = await self._reviewed.change(name, body.applied_to, reader_for(call.caller))
+        change = await self._reviewed.change(name, partial(_changed_view, body), reader_for(call.caller))
         details = msgspec.structs.asdict(self._details(name, change.definition))
         return ViewStored(**details, created=change.created, warnings=change.warnings)
 

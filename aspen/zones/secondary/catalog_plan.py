@@ -28,9 +28,10 @@ from aspen.dns.wire.name import ROOT, label_offsets, name_to_text, relative_to, 
 from aspen.dns.zones.acl import parse_query_acl
 from aspen.dns.zones.catalog import Catalog, QueryRule
 from aspen.dns.zones.zone import ZoneReader
+from aspen.operations.zone_types import MemberNote, MemberState
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.tables import CatalogMembership, ZoneInfo
-from aspen.zones.secondary.catalog_state import ConsumerConfig, MemberNote, MemberState, active_membership
+from aspen.zones.secondary.catalog_state import ConsumerConfig, active_membership
 
 # If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
 _CATALOG_MASS_REMOVAL: Final = 5

@@ -21,16 +21,18 @@ from aspen.dns.dnssec.records import DNSKEY, KEY_TYPES, ZonePart, zone_part
 from aspen.dns.dnssec.resign import ChangedZone, resign
 from aspen.dns.dnssec.rollover import (
     KeyRing,
-    PolicyChange,
     Stage,
     ZoneKeys,
+    changed_policy,
     foreign_key_records,
+    target_key_types,
     with_parent_stage,
 )
 from aspen.dns.dnssec.signer import ZoneSigner
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone import Node
 from aspen.errors import CertificateError, SigningKeyUnusable
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.settings import LmdbSettings, SettingPut
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zone_cost import check_diff_size
@@ -123,8 +125,8 @@ class KeyStore:
             earlier = self.of(zone_id).ring
         except SigningKeyUnusable:
             earlier = KeyRing(())
-        policy = requested.apply_to(earlier.policy)
-        kinds = requested.target_key_types(earlier.final_keys)
+        policy = changed_policy(requested, earlier.policy)
+        kinds = target_key_types(requested, earlier.final_keys)
         if kinds != {(key.role, key.algorithm) for key in earlier.final_keys}:
             earlier = KeyRing(new_keys(kinds, now_s))
         ring = msgspec.structs.replace(with_parent_stage(earlier, Stage.SETTLE), policy=policy)

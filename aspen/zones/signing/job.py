@@ -27,6 +27,7 @@ from aspen.dns.dnssec.signer import PreviousRecords, ZoneSigner, sign_zone
 from aspen.dns.zones.entry_checks import DNSSEC_TYPES, SIGNED
 from aspen.dns.zones.zone import Node
 from aspen.errors import CommandTooLarge, ZoneError, with_advice
+from aspen.operations.zone_types import ZoneProgress
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore, Txn
 from aspen.state.zones.change import ZoneChange
@@ -56,7 +57,7 @@ from aspen.zones.draft.conflicts import CONFLICT, ZoneLocks, is_conflict, repeat
 from aspen.zones.draft.staging import Upload
 from aspen.zones.draft.submit import propose_change
 from aspen.zones.signing.incremental import ChangeSigner, dnssec_difference
-from aspen.zones.signing.progress import RunningJobs, ZoneProgress
+from aspen.zones.signing.progress import RunningJobs
 from aspen.zones.signing.variants import (
     Nodes,
     VariantSigner,

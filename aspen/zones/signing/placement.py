@@ -26,7 +26,8 @@ from aspen.dns.answer.views import ViewNames, ViewTable
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import ROOT, label_offsets, relative_to
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import Node, ZoneReader, ZoneSettings
+from aspen.dns.zones.zone import Node, ZoneReader
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.forward_rules import rules_at

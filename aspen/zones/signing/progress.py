@@ -4,20 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Literal
 
-import msgspec
-
-Phase = Literal["receiving", "storing", "verifying", "signing", "linking"]
-
-
-class ZoneProgress(msgspec.Struct):
-    phase: Phase
-    """In `linking`, the NSEC3 chain is built and signed."""
-    done: int = 0
-    """The number of records that this phase has processed. `verifying` and `linking` count names."""
-    total: int | None = None
-    """An estimate of the final value of `done`, if there is one."""
+from aspen.operations.zone_types import ZoneProgress
 
 
 class RunningJobs:

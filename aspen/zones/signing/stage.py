@@ -18,11 +18,11 @@ import msgspec
 from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.dns.dnssec.records import DNSKEY, ZonePart, zone_part
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import Rcode
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.entry_checks import SIGNED
 from aspen.errors import CommandError, CommandTooLarge, Overloaded, ZoneError
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.audit.actor import acting_as, current_actor
 from aspen.state.audit.commands import Actor
 from aspen.state.commands import validate_command

@@ -9,9 +9,9 @@ from typing import Literal
 
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.diff import is_same_soa
-from aspen.dns.zones.import_remark import ImportRemark
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import ZoneError
+from aspen.operations.findings import ImportRemark
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, ZonesInView
 from aspen.state.zones.variant_table import NOT_OUR_ZONE

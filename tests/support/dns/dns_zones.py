@@ -8,8 +8,9 @@ import dns.zonefile
 from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import MemoryZone, ZoneReader, ZoneSettings
+from aspen.dns.zones.zone import MemoryZone, ZoneReader
 from aspen.dns.zones.zone_file import ZoneFileRecord
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.commands import ZoneConfigure, ZoneCreate
 
 SOA_AND_NS = """

@@ -11,8 +11,9 @@ import pytest
 
 from aspen.dns.dnssec.keys import ds_matches_key, key_tag
 from aspen.dns.dnssec.records import CDS, DNSKEY, KEY_TYPES, RRSIG, rrsig_key_tag, type_covered
-from aspen.dns.dnssec.rollover import UNCHANGED, PolicyChange, Stage
+from aspen.dns.dnssec.rollover import UNCHANGED, Stage
 from aspen.errors import OutcomeUnknown
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.commands import Command, Result
 from aspen.state.zones.commands import ZoneSignedDiff
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, SPREAD_S, IxfrSecondary, SignedWorld, hosts

@@ -23,29 +23,24 @@ from aspen.dns.answer.zone_check import check_signatures, check_zone
 from aspen.dns.client import PlainDns
 from aspen.dns.dnssec.keys import Role, StoredKey
 from aspen.dns.dnssec.records import KEY_TYPES, RRSIG, join_dnssec, original_ttl
-from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, PolicyChange, Stage, ZoneKeys
+from aspen.dns.dnssec.rollover import UNCHANGED, KeyRing, Stage, ZoneKeys
 from aspen.dns.dnssec.signer import ZoneSigner, sign_zone
 from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import DS, NS, A
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.notification import NotifyTarget, parse_target
 from aspen.dns.wire.rrset import RRset
-from aspen.dns.zones.record_input import (
-    DEFAULT_SOA_TIMERS,
-    NewZone,
-    RecordChange,
-    RecordSet,
-    new_zone_records,
-)
+from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS, new_zone_records
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.dns.zones.zone import ZoneSettings, make_rrset
+from aspen.dns.zones.zone import make_rrset
 from aspen.errors import ProposalError, ZoneError
 from aspen.identity import ClusterSecrets
 from aspen.nameserver.origin_keys import OriginKeys
 from aspen.node.acme_dns import AcmeRecords
 from aspen.node.leader_tasks import find_overdue_work
 from aspen.node.zones import check_chains
+from aspen.operations.zone_data import NewZone, PolicyChange, RecordChange, RecordSet, ZoneSettings
 from aspen.state.commands import Command, Result
 from aspen.state.key_encryption import KeyEncryptor
 from aspen.state.level import CLUSTER_SETTING, LEVEL

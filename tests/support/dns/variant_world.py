@@ -18,8 +18,9 @@ from aspen.dns.zones.variants import ABSENT, skip_below_dnames
 from aspen.dns.zones.zone import NO_DATA, NO_NAME, Node, canonical_order
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.settings import SettingPut
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.state.zones.commands import Author
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.history.undo import undo

@@ -17,7 +17,8 @@ from aspen.dns.wire.message import parse_query
 from aspen.dns.zones.zone import MemoryZone
 from aspen.errors import NoLeader
 from aspen.node.zones import check_secondary_zones
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.operations.zone_data import ChangeChannel
+from aspen.state.zones.commands import Author
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.primary.notify import Notifier, NotifyRecorder
 from aspen.zones.secondary.admin import SecondaryZoneAdmin

@@ -19,9 +19,9 @@ from aspen.config import ClusterBootstrapConfig
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.tsig_keys import make_key
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ControlPlaneError
 from aspen.node import Node, bootstrap_node
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.commands import ZoneActivate, ZoneConfigure, ZoneResult, ZoneStage, ZoneStatus
 from aspen.state.zones.tsig_keys import put_key
 from tests.support.real_node import settled

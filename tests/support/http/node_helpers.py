@@ -3,8 +3,8 @@
 from functools import partial
 from typing import Any
 
-from aspen.cluster.routes import CheckReport, MemberCheck
 from aspen.node.node import reload
+from aspen.operations.cluster_types import CheckReport, MemberCheck
 from aspen.state.kv.commands import KvSet
 from tests.support.node_handle import NodeHandle
 

@@ -1,12 +1,12 @@
 """The golden log of `AliasLimit` and the index that it creates."""
 
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ChangeChannel, ZoneSettings
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones import commands as zones
 from tests.support.state.golden_log import Log, golden, succeeded
 from tests.support.state.zone_world import ZONE, basics, n
 
-AUTHOR = zones.Author("a test", zones.ChangeChannel.PYTHON)
+AUTHOR = zones.Author("a test", ChangeChannel.PYTHON)
 NO_EDIT = zones.ZoneEdit(n(ZONE), ())
 
 

@@ -2,12 +2,13 @@
 
 from aspen.dns.zones.annotation import fingerprint
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.zones import commands as zones
 from tests.support.state.golden_log import Log, golden, succeeded
 from tests.support.state.zone_world import STAGE, WWW, ZONE, A, a, add, basics, n
 
 APEX = n(ZONE)
-AUTHOR = zones.Author("a test", zones.ChangeChannel.PYTHON)
+AUTHOR = zones.Author("a test", ChangeChannel.PYTHON)
 ALIAS = 65_536
 NO_EDIT = zones.ZoneEdit(APEX, ())
 

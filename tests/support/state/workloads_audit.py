@@ -1,5 +1,6 @@
 """The golden log of the commands that write the audit log."""
 
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.audit.commands import (
     Actor,
     Audited,
@@ -16,7 +17,7 @@ from tests.support.state.zone_world import STAGE, WWW, ZONE, a, add, basics, n, 
 
 APEX = n(ZONE)
 ACTOR = Actor("a test", "python")
-AUTHOR = zones.Author("a test", zones.ChangeChannel.PYTHON)
+AUTHOR = zones.Author("a test", ChangeChannel.PYTHON)
 NOTE = Note("token", "created", "deploy", added=("read: cluster",))
 
 

@@ -8,6 +8,7 @@ import struct
 
 from aspen.base.z32 import encode_key
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.kv import commands as kv
 from aspen.state.packets.commands import PacketPut, PacketsExpire
 from aspen.state.settings import SettingPut
@@ -24,7 +25,7 @@ APEX_POINTER = b"\xc0\x0c"
 """A compressed name in a packet: the owner of its first record."""
 APEX = n(ZONE)
 SETTINGS = zones.ZoneSettings()
-AUTHOR = zones.Author("admin token", zones.ChangeChannel.HTTP)
+AUTHOR = zones.Author("admin token", ChangeChannel.HTTP)
 
 
 def around(bound: int) -> tuple[int, int]:
@@ -339,7 +340,7 @@ def history_sizes(log: Log) -> None:
     create(log)
     for size in around(2_048):
         edit = zones.ZoneEdit(APEX, additions([a(f"www.{ZONE}", ttl=size)]))
-        log.apply(zones.ZoneAttributed(edit, zones.Author("a" * size, zones.ChangeChannel.UPDATE)))
+        log.apply(zones.ZoneAttributed(edit, zones.Author("a" * size, ChangeChannel.UPDATE)))
     for size in reversed(around(3 * MIB)):
         log.apply(zones.ZoneAttributed(zones.ZoneEdit(APEX, additions(filler(size))), AUTHOR))
     for count in (2_600, 2_601):  # too large for a diff, so the history keeps the replaced content

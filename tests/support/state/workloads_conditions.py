@@ -1,6 +1,7 @@
 """The golden log of the command that applies a step only if an object is unchanged."""
 
 from aspen.base.limits.format import SETTING_NAME_BYTES
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.idempotency.commands import Idempotent
 from aspen.state.idempotency.conditions import Aspect, Conditional, Subject, subject_digest
 from aspen.state.settings import SettingDelete, SettingPut
@@ -9,7 +10,7 @@ from tests.support.state.golden_log import Log, golden
 from tests.support.state.zone_world import WWW, ZONE, a, add, basics, n
 
 APEX = n(ZONE)
-AUTHOR = zones.Author("a test", zones.ChangeChannel.PYTHON)
+AUTHOR = zones.Author("a test", ChangeChannel.PYTHON)
 
 
 @golden

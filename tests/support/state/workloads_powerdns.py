@@ -1,6 +1,6 @@
 """The golden logs of the commands that were added for the PowerDNS API."""
 
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ChangeChannel, ZoneSettings
 from aspen.state.zones import commands as zones
 from tests.support.state.golden_log import Log, golden
 from tests.support.state.zone_world import ZONE, basics, n
@@ -19,7 +19,7 @@ def conditional_settings(log: Log) -> None:
 
 @golden
 def secondary_without_transfer(log: Log) -> None:
-    author = zones.Author("a test", zones.ChangeChannel.POWERDNS)
+    author = zones.Author("a test", ChangeChannel.POWERDNS)
     command = zones.ZoneAddSecondary(n(ZONE), ("192.0.2.1",), ZoneSettings(), tuple(basics(ZONE)))
     log.apply(command)
     log.apply(command)

@@ -1,6 +1,7 @@
 """The golden log of `ZoneConfirm` and `ZoneCatalogMember`."""
 
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.zones import commands as zones
 from aspen.state.zones.tables import ZoneTables
 from tests.support.state.golden_log import Log, golden
@@ -8,7 +9,7 @@ from tests.support.state.zone_world import WWW, ZONE, a, basics, n
 
 APEX = n(ZONE)
 CATALOG = n("catalog.example.")
-AUTHOR = zones.Author("a catalog", zones.ChangeChannel.TRANSFER)
+AUTHOR = zones.Author("a catalog", ChangeChannel.TRANSFER)
 PRIMARIES = ("192.0.2.1",)
 
 

@@ -1,15 +1,15 @@
 """The golden log of the zone settings that were added after the first release."""
 
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ChangeChannel, ForwardRule, ZoneSettings
 from aspen.state.zones import commands as zones
-from aspen.state.zones.forward_rules import FORWARD_RULES, ForwardRule, rule_key
+from aspen.state.zones.forward_rules import FORWARD_RULES, rule_key
 from tests.support.state.golden_log import Log, golden
 from tests.support.state.zone_world import ZONE, basics, n
 
 
 @golden
 def address_rotation(log: Log) -> None:
-    author = zones.Author("a test", zones.ChangeChannel.PYTHON)
+    author = zones.Author("a test", ChangeChannel.PYTHON)
     rotating = ZoneSettings(rotate_addresses=True)
     log.apply(zones.ZoneCreate(n(ZONE), rotating, tuple(basics(ZONE))))
     log.apply(zones.ZoneConfigure(n(ZONE), ZoneSettings()))
@@ -27,7 +27,7 @@ def self_rules(log: Log) -> None:
 
 @golden
 def private_zones(log: Log) -> None:
-    author = zones.Author("a test", zones.ChangeChannel.PYTHON)
+    author = zones.Author("a test", ChangeChannel.PYTHON)
     private = ZoneSettings(views=("internal", "lab"))
     negated = ZoneSettings(query_acl=("10.0.0.0/8", "!10.9.0.0/16"), transfer_acl=("!10.0.0.1#key",))
     log.apply(zones.ZoneCreate(n(ZONE), private, tuple(basics(ZONE))))

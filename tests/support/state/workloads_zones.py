@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from aspen.dns.zones.rules import ZoneRecord
+from aspen.operations.zone_data import ChangeChannel
 from aspen.state.settings import SettingDelete, SettingPut
 from aspen.state.zones import commands as zones
 from aspen.state.zones.content import walk_content
@@ -29,7 +30,7 @@ NSEC3 = 50
 NSEC3PARAM = 51
 NSEC3_PARAMETERS = bytes((1, 0, 0, 0, 0))
 DAY_S = DAY_MS // 1_000
-WAYS = [zones.ChangeChannel(name) for name in ("http", "powerdns", "dyndns", "update", "transfer", "python")]
+WAYS = [ChangeChannel(name) for name in ("http", "powerdns", "dyndns", "update", "transfer", "python")]
 Records = Sequence[ZoneRecord]
 
 

@@ -12,7 +12,8 @@ import dns.tsig
 
 from aspen.base.tasks import Pace
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.state.zones.commands import Author, ChangeChannel
+from aspen.operations.zone_data import ChangeChannel
+from aspen.state.zones.commands import Author
 from aspen.state.zones.history import ZoneHistory
 from aspen.state.zones.variant_reader import read_in_view
 from aspen.zones.aliases.stage import derive_alias_changes

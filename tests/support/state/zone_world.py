@@ -9,7 +9,7 @@ from aspen.cluster.duties import ZoneGarbageCollection
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rdata import canonical_rdata
 from aspen.dns.zones.rules import ZoneRecord
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.commands import Command
 from aspen.state.zone_cost import check_zone_cost
 from aspen.state.zones import commands as c

@@ -9,7 +9,6 @@ from aspen.base import limits
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.migrate import (
     ForwardDescription,
     KeyDescription,
@@ -18,6 +17,7 @@ from aspen.migrate import (
     ZoneDescription,
     migrate,
 )
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.core.content import read_zone_file
 from tests.support.real_node import real_node, url_of
 

@@ -8,9 +8,9 @@ import pytest
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import InputError
 from aspen.migrate import ServerDescription, ViewDescription, ZoneDescription, migrate
+from aspen.operations.zone_data import ZoneSettings
 from aspen.tools.migrate.core.content import read_zone_file
 from tests.support.real_node import real_node, url_of
 

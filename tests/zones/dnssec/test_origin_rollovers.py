@@ -8,9 +8,10 @@ import pytest
 from aspen.base.limits import DNSSEC_DNSKEY_TTL_S
 from aspen.base.z32 import encode_key
 from aspen.dns.dnssec.records import CDS, DNSKEY
-from aspen.dns.dnssec.rollover import KeyPolicy, PolicyChange, Stage
+from aspen.dns.dnssec.rollover import KeyPolicy, Stage
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
+from aspen.operations.zone_data import PolicyChange
 from tests.support.dns.packets import KEY, Z32
 from tests.support.dns.rollover_model import NONE, Caches, ds_answers
 from tests.support.dns.signed_world import DAY_S, HOUR_S, ZONE, ds_for, refused

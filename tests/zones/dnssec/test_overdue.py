@@ -7,7 +7,7 @@ import pytest
 from aspen.base import limits
 from aspen.dns.dnssec.records import RRSIG
 from aspen.dns.wire.message import NS
-from aspen.dns.zones.record_input import NewZone
+from aspen.operations.zone_data import NewZone
 from tests.support.dns.signed_world import COOKIE, DAY_S, PINNED_NOW_S, SignedWorld
 from tests.support.overdue import REASON, break_commands
 

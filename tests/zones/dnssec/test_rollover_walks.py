@@ -13,12 +13,12 @@ import pytest
 
 from aspen.base.limits import DNSSEC_MAX_CACHE_TTL_S
 from aspen.dns.dnssec.records import DNSKEY
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, SOA
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, ZoneError
+from aspen.operations.zone_data import PolicyChange
 from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld, ds_answers
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 from tests.support.tiers import seeds

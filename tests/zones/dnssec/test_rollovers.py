@@ -10,12 +10,13 @@ from contextlib import suppress
 import pytest
 
 from aspen.dns.dnssec.records import CDS, DNSKEY, RRSIG
-from aspen.dns.dnssec.rollover import PolicyChange, Stage, format_utc_time
+from aspen.dns.dnssec.rollover import Stage, format_utc_time
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS, NS
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.wire.rrset import RRset
 from aspen.errors import OutcomeUnknown, SigningKeyUnusable
+from aspen.operations.zone_data import PolicyChange
 from aspen.state.commands import ClockRewind
 from tests.support.dns.rollover_model import (
     CONSERVATIVE,

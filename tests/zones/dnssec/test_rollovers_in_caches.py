@@ -23,10 +23,10 @@ import dns.rdata
 import pytest
 
 from aspen.dns.dnssec.records import CDS, DNSKEY
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
+from aspen.operations.zone_data import PolicyChange
 from tests.support.dns.answerer import query_of
 from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, RolloverWorld
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, PINNED_NOW_S, ZONE, refused

@@ -11,8 +11,8 @@ import dns.rcode
 import pytest
 
 from aspen.dns.wire.notification import NotifyTarget, parse_target
-from aspen.dns.zones.zone import ZoneSettings
 from aspen.errors import ConfigError
+from aspen.operations.zone_data import ZoneSettings
 from aspen.state.zones.commands import ZoneConfigure
 from tests.support.dns.scripted_primary import KEY
 from tests.support.dns.zone_parts import NotifyingLeader

@@ -11,9 +11,10 @@ import pytest
 from aspen.dns.text.presentation import parse_rdata, type_number
 from aspen.dns.text.tokens import parse_name, split_words
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.record_input import RecordChange, read_changes
+from aspen.dns.zones.record_input import read_changes
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.errors import ZoneError
+from aspen.operations.zone_data import RecordChange
 from tests.support.dns.answerer import checked
 from tests.support.programs import found
 

@@ -14,9 +14,9 @@ from aspen.dns.dnssec.records import CDNSKEY, CDS, DNSKEY, GENERATED_TYPES, NSEC
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.message import DS
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.record_input import NewZone, RecordSet
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import Overloaded, SigningKeyUnusable, ZoneError
+from aspen.operations.zone_data import NewZone, RecordSet
 from aspen.state.commands import encode_command
 from aspen.state.zones import commands
 from aspen.state.zones.change import unwrap

@@ -7,10 +7,9 @@ import msgspec
 
 from aspen.dns.wire.message import NS
 from aspen.dns.wire.name import name_from_text
-from aspen.dns.zones.record_input import NewZone, RecordSet
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import NewZone, RecordSet, ZoneSettings
 from aspen.state.zones.change import unwrap
 from aspen.state.zones.commands import ZoneSignedDiff
 from aspen.state.zones.history import ZoneHistory

@@ -13,9 +13,10 @@ from typing import Final
 
 from aspen.base import limits
 from aspen.dns.wire.name import name_from_text, name_to_text
-from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset
+from aspen.dns.zones.source import RRsets, rrtype_of
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.variants import ABSENT
+from aspen.operations.zone_data import RRsetKey, SourceRRset
 from aspen.tools.apply.core import records
 from aspen.tools.apply.core.description import Description, Layer, Zone, lineage
 
@@ -125,7 +126,7 @@ class AliasTargets:
                 remaining = set(new[key].data if key in new else ())
                 if key in old and not remaining.issuperset(old[key].data):
                     keys.add(key)
-                if key in new and (key not in old or new[key].rrtype == ABSENT):
+                if key in new and (key not in old or rrtype_of(new[key]) == ABSENT):
                     keys.update(self._hidden_by(new[key], name, old))
         return {(owner, rrtype) for owner, rrtype in keys if rrtype in (*_ADDRESS_SOURCES, "DNAME")}
 

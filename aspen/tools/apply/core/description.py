@@ -11,15 +11,14 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from aspen.dns.dnssec.rollover import PolicyChange
 from aspen.dns.wire.message import ALIAS, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
-from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
+from aspen.dns.zones.source import RRsets, rrtype_of, to_node
 from aspen.dns.zones.update_rules import permits
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.variants import ABSENT, hidden_types
 from aspen.dns.zones.views import ViewDefinition
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import PolicyChange, RRsetKey, SourceRRset, ZoneSettings
 
 Kind = Literal["tsig-key", "view", "forward", "check", "grant", "token", "zone", "records", "signing"]
 Progress = Callable[[str, int, int], None]
@@ -150,7 +149,9 @@ def is_ignored(rrset: SourceRRset, rules: Sequence[str]) -> bool:
     """An ALIAS counts as an address, and an absent mark as the types that it hides."""
     if not rules:
         return False
-    rrtypes = hidden_types(to_node([rrset])) if rrset.rrtype == ABSENT and rrset.data else {rrset.rrtype}
+    rrtypes = (
+        hidden_types(to_node([rrset])) if rrtype_of(rrset) == ABSENT and rrset.data else {rrtype_of(rrset)}
+    )
     owner = name_from_text(rrset.name)
     return all(permits(rules, owner, A if rrtype == ALIAS else rrtype) for rrtype in rrtypes)
 

@@ -25,10 +25,11 @@ from aspen.dns.zones.acl import is_allowed, is_query_allowed
 from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.audience import audience
 from aspen.dns.zones.record_input import zone_name_from_text
-from aspen.dns.zones.source import RRsetKey, RRsets, SourceRRset, to_node
+from aspen.dns.zones.source import RRsets, to_node
 from aspen.dns.zones.variant_name import split_view
 from aspen.dns.zones.variants import combine
 from aspen.dns.zones.views import ViewDefinition
+from aspen.operations.zone_data import RRsetKey, SourceRRset
 from aspen.tools.apply.core.description import Description, Layer, Step, ZoneConfig, layer_name, lineage
 from aspen.tools.apply.core.review import Problem
 from aspen.tools.apply.core.zone_text import by_name

@@ -16,9 +16,7 @@ from aspen.dns.zones.annotation import is_annotation
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, has_addresses
 from aspen.dns.zones.record_input import DEFAULT_SOA_TIMERS
 from aspen.dns.zones.source import (
-    RRsetKey,
     RRsets,
-    SourceRRset,
     by_key,
     from_node,
     is_same,
@@ -28,6 +26,7 @@ from aspen.dns.zones.source import (
 )
 from aspen.dns.zones.variants import ABSENT, WHOLE_NAME, hidden_types, with_marks
 from aspen.dns.zones.zone import Node, soa_timers
+from aspen.operations.zone_data import RRsetKey, SourceRRset
 from aspen.tools.apply.core.description import Description, Layer, Step, Zone
 from aspen.tools.apply.core.zone_text import by_name, name_order
 

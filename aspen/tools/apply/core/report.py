@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from aspen.dns.text.presentation import type_name
 from aspen.dns.zones.annotation import comment_to_text
-from aspen.dns.zones.source import RRsets, SourceRRset, to_node, with_serial
+from aspen.dns.zones.source import RRsets, rrtype_of, to_node, with_serial
 from aspen.dns.zones.variants import ABSENT, WHOLE_NAME, hidden_types
+from aspen.operations.zone_data import SourceRRset
 from aspen.tools.apply.core.description import Kind, Layer, Step, changed_fields, layer_name, non_defaults
 from aspen.tools.apply.core.records import changed_keys, count
 from aspen.tools.apply.core.zone_text import name_order
@@ -194,7 +195,7 @@ def _record_diff(before: RRsets, after: RRsets) -> Iterator[str]:
 
 def _lines(rrset: SourceRRset) -> Iterator[str]:
     start = f"{rrset.name} {rrset.ttl} {rrset.type}"
-    if rrset.rrtype == ABSENT:
+    if rrtype_of(rrset) == ABSENT:
         for rrtype in sorted(hidden_types(to_node([rrset]))):
             yield f"hidden: {rrset.name}" + ("" if rrtype == WHOLE_NAME else f" {type_name(rrtype)}")
     else:

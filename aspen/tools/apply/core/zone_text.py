@@ -20,13 +20,10 @@ from aspen.dns.zones.dormant_marks import DORMANT_MARKER, DormantMark
 from aspen.dns.zones.entry_checks import check_placement
 from aspen.dns.zones.export_marker import MARKER_PREFIX
 from aspen.dns.zones.import_checks import ImportValidator
-from aspen.dns.zones.import_remark import ImportRemark
-from aspen.dns.zones.record_input import RecordChange, owner_from_text, read_alias
+from aspen.dns.zones.record_input import owner_from_text, read_alias
 from aspen.dns.zones.rules import ZoneRecord, below_dname_error, check_record
 from aspen.dns.zones.source import (
-    RRsetKey,
     RRsets,
-    SourceRRset,
     by_key,
     check_source_node,
     from_node,
@@ -45,6 +42,8 @@ from aspen.dns.zones.zone_file import (
     write_zone_file,
 )
 from aspen.errors import InputError, MasterFileError, ZoneError
+from aspen.operations.findings import ImportRemark
+from aspen.operations.zone_data import RecordChange, RRsetKey, SourceRRset
 
 
 class FileWarning(NamedTuple):

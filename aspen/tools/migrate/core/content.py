@@ -20,10 +20,10 @@ from aspen.dns.formats.zone_reader import ZoneFileReader
 from aspen.dns.wire.message import AAAA, ALIAS, NS, SOA, A
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text, read_name
 from aspen.dns.zones.entry_checks import ZONEMD
-from aspen.dns.zones.record_input import RecordChange
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileAnnotation
 from aspen.errors import InputError, MasterFileError
+from aspen.operations.zone_data import RecordChange
 from aspen.tools.migrate.core.description import ZoneDescription
 from aspen.tools.migrate.core.findings import Consequence, Finding
 

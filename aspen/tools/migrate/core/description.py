@@ -18,13 +18,14 @@ from aspen.dns.text.presentation import type_name
 from aspen.dns.wire.message import ALIAS, SOA
 from aspen.dns.wire.name import name_from_text, name_to_text, relative_to
 from aspen.dns.wire.tsig import TsigKey
-from aspen.dns.zones.annotation import Comment, comment_to_text
+from aspen.dns.zones.annotation import comment_to_text
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.tsig_keys import make_key
 from aspen.dns.zones.update_rules import has_self_rule
-from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, ZoneSettings, soa_serial
+from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, soa_serial
 from aspen.dns.zones.zone_file import record_text
 from aspen.errors import InputError
+from aspen.operations.zone_data import Comment, ZoneSettings
 from aspen.tools.migrate.core.findings import Consequence, Finding, messages
 
 RRsetKey = tuple[bytes, int]

@@ -22,9 +22,9 @@ from aspen.dns.wire.name import ROOT, name_from_text, name_to_text
 from aspen.dns.wire.notification import parse_target
 from aspen.dns.wire.rdata import character_strings
 from aspen.dns.zones import powerdns_metadata as kinds
-from aspen.dns.zones.annotation import Comment
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import ConfigError, InputError
+from aspen.operations.zone_data import Comment
 from aspen.tools.migrate.core import content
 from aspen.tools.migrate.core.access import NOWHERE, Addresses
 from aspen.tools.migrate.core.description import ZoneDescription, absolute_name, bounded, format_target

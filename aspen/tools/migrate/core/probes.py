@@ -15,7 +15,7 @@ from aspen.base.limits import MIGRATE_PROBED_KEYS
 from aspen.dns.answer.views import ViewTable
 from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.acl import is_allowed, is_query_allowed, stored_acl
-from aspen.dns.zones.zone import ZoneSettings
+from aspen.operations.zone_data import ZoneSettings
 
 _OUTSIDER: Final = "192.88.99.201"
 """Stands for the internet at large when settings are evaluated. No host has it (RFC 7526)."""

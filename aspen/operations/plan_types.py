@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from aspen.dns.answer.zone_check import ZoneFinding
-from aspen.dns.zones.source import RRsetKey, SourceRRset
+from aspen.operations.findings import ZoneFinding
+from aspen.operations.zone_data import RRsetKey, SourceRRset
 
 
 class PlannedRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
