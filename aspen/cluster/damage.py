@@ -58,7 +58,7 @@ class ReplicaDamage:
     @property
     def finding(self) -> str:
         found = self._store.integrity.damage
-        return "this node's data has diverged from the majority" if found is None else found.reason
+        return "the node's data has diverged from the majority" if found is None else found.reason
 
     def describe(self) -> str:
         """Say what is damaged, and what happens next or what the operator can do."""

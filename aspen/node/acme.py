@@ -25,8 +25,8 @@ from prometheus_client.metrics_core import Metric
 from aspen.base import limits
 from aspen.base.telemetry.metrics import counter, gauge
 from aspen.cluster.duties import LeaderTask
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.merge import member_labels
 from aspen.cluster.health.report import Observation
 from aspen.cluster.level import Process, member_process
@@ -289,18 +289,15 @@ class Acme(Part):
         help_text = "Names in this node's domains for which it serves no certificate from the CA."
         yield gauge("aspen_acme_uncovered_names", help_text, len(self._uncovered_names()))
 
-    def checks(self) -> Iterator[Check]:
-        validity = check_certificate(self._first_to_expire(), self.node.now_s())
+    def health_checks(self) -> list[Check]:
+        return [checks.CERTIFICATE]
+
+    def observe(self) -> Iterator[Observation]:
+        yield from check_certificate(self._first_to_expire(), self.node.now_s())
         failures = list(self._order_failures())
-        problems = [*self._missing_certificate(), *failures]
-        if not problems:
-            yield validity
-            return
-        is_expired = validity.status is HealthState.UNHEALTHY
-        status = HealthState.UNHEALTHY if is_expired else HealthState.DEGRADED
-        reason = "; ".join(filter(None, [validity.reason, *problems]))
-        acme = Observation(codes.ACME_FAILING if failures else codes.CERTIFICATE_PENDING, "; ".join(problems))
-        yield Check(validity.name, status, reason, problems=(*validity.problems, acme))
+        if details := "; ".join([*self._missing_certificate(), *failures]):
+            yield Observation(codes.ACME_FAILING if failures else codes.CERTIFICATE_PENDING, details)
+        yield from self._setup_problems()
 
     def _missing_certificate(self) -> Iterator[str]:
         if not self._wanted_names():
@@ -316,7 +313,7 @@ class Acme(Part):
         if self._wanted_names() and self._task.last_order_failed:
             yield "the last ACME order failed: search the leader's log for `acme_order_failed`"
 
-    async def other_problems(self) -> list[Observation]:
+    def _setup_problems(self) -> list[Observation]:
         reachability = self._reachability()
         labels = member_labels(reachability.names)
         # A member that is down or behind may merely have missed a change of the shared settings.
@@ -395,17 +392,15 @@ def _certificate_kind(process: Process) -> str:
     return "self-signed" if certificate.issuer == certificate.subject else "from files"
 
 
-def check_certificate(bundle: Bundle | None, wall_s: float) -> Check:
+def check_certificate(bundle: Bundle | None, wall_s: float) -> Iterator[Observation]:
     """Check the expiry of a TLS certificate. A short-lived certificate gets a shorter warning period."""
-    name = "certificate"
     if bundle is None:
-        return Check(name)
+        return
     remaining_s = bundle.not_after_s - wall_s
-    if remaining_s <= 0:
-        reason = f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
-        return Check.failed(name, HealthState.UNHEALTHY, reason, codes.CERTIFICATE_EXPIRED)
     lifetime_s = bundle.not_after_s - bundle.not_before_s
-    if remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_FRACTION):
-        reason = f"the certificate expires in {remaining_s / 86_400:.1f} days"
-        return Check.failed(name, HealthState.DEGRADED, reason, codes.CERTIFICATE_EXPIRING)
-    return Check(name)
+    if remaining_s <= 0:
+        details = f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
+        yield Observation(codes.CERTIFICATE_EXPIRED, details)
+    elif remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_FRACTION):
+        details = f"the certificate expires in {remaining_s / 86_400:.1f} days"
+        yield Observation(codes.CERTIFICATE_EXPIRING, details)

@@ -6,15 +6,14 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-import lmdb
 from prometheus_client.metrics_core import Metric
 
 from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.base.telemetry.metrics import gauge
 from aspen.cluster.duties import LeaderTask
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.report import Observation
 from aspen.cluster.health.routes import zone_subject
 from aspen.config import DnsServerConfig
@@ -22,8 +21,6 @@ from aspen.config.forwarding import parse_resolver
 from aspen.dns.client import PlainDns
 from aspen.dns.wire.name import label_offsets, name_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.errors import StorageError
-from aspen.http.permissions import ALL_ZONES
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
 from aspen.state.member_config import Needs
@@ -78,13 +75,12 @@ class NodeAliases(Part):
     def backlogs(self) -> Iterator[Backlog[Any]]:
         yield self._watch.comparisons
 
-    def checks(self) -> Iterator[Check]:
-        """A cluster without aliases has no such check."""
-        try:
-            if self.reader.exist():
-                yield _check_aliases(self.reader.failures(), self.node.zones)
-        except StorageError, lmdb.Error:
-            return  # The store is switching to a new LMDB environment.
+    def health_checks(self) -> list[Check]:
+        return [checks.ALIASES] if self.reader.exist() else []
+
+    def observe(self) -> Iterator[Observation]:
+        if self.reader.exist():
+            yield from check_aliases(self.reader.failures(), self.node.zones)
 
     def metrics(self) -> Iterator[Metric]:
         count = self.reader.failures().persistent_count
@@ -98,18 +94,9 @@ def alias_resolver(config: DnsServerConfig) -> PlainDns | None:
     return PlainDns([parse_resolver(text) for text in config.resolvers], tcp_only=True)
 
 
-def _check_aliases(failures: AliasFailures, zones: LmdbZones) -> Check:
-    name = "aliases"
-    if not failures.persistent_count:
-        return Check(name)
-    first = failures.oldest[0]
-    name_in_view = ZoneName(name_from_text(first.name), first.view)
-    reason = f"the ALIAS at {name_in_view} {first.describe()}"
-    if failures.persistent_count > 1:
-        reason += f", and {failures.persistent_count - 1} more are failing (see `aspen zone check`)"
-    problems = tuple(_observe(failure, zones) for failure in failures.oldest)
-    resource = ALL_ZONES if problems[0].quotes_zones else "cluster"
-    return Check(name, HealthState.DEGRADED, reason, resource, problems=problems)
+def check_aliases(failures: AliasFailures, zones: LmdbZones) -> Iterator[Observation]:
+    if failures.persistent_count:
+        yield from (_observe(failure, zones) for failure in failures.oldest)
 
 
 def _observe(failure: AliasFailure, zones: LmdbZones) -> Observation:

@@ -18,7 +18,6 @@ import structlog
 
 from aspen.base import limits
 from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
 from aspen.cluster.health.report import Observation
 from aspen.config import is_address, is_loopback
 from aspen.node.base import NodeBase, Part
@@ -92,10 +91,12 @@ class Connectivity(Part):
         hosts = {host for host in self._dns_hosts if not is_loopback(host)}
         return bool(hosts) and hosts <= self._lost_hosts
 
-    def checks(self) -> Iterator[Check]:
+    def observe(self) -> Iterator[Observation]:
         if self._lost_hosts:
-            reason = f"the machine no longer has the address {' or '.join(sorted(self._lost_hosts))}"
-            yield Check.failed("listeners", HealthState.UNHEALTHY, reason, codes.ADDRESS_LOST)
+            details = f"the machine no longer has the address {' or '.join(sorted(self._lost_hosts))}"
+            yield Observation(codes.ADDRESS_LOST, details)
+        if (relay := self.sole_relay()) is not None:
+            yield Observation(codes.RELAY_ON_VOTER, f"the only NAT relay is on node {relay.node_id}")
 
     # --- the links to other members -----------------------------------------------------------
 
@@ -153,8 +154,3 @@ class Connectivity(Part):
         relayed = {each.node_id for each in connections} - {each.node_id for each in direct}
         owner = next((each.node_id for each in direct if each.address[0] in relays.ip_addresses), None)
         return SoleRelay(owner, frozenset(relayed)) if owner is not None and relayed else None
-
-    async def other_problems(self) -> list[Observation]:
-        if (relay := self.sole_relay()) is None:
-            return []
-        return [Observation(codes.RELAY_ON_VOTER, f"the only NAT relay is on node {relay.node_id}")]

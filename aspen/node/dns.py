@@ -34,8 +34,8 @@ from aspen.base.telemetry.metrics import (
 from aspen.base.telemetry.slow_log import SlowLog
 from aspen.cluster.duties import LeaderTask
 from aspen.cluster.early_start import bind_dns_sockets, dns_settings
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.report import Observation
 from aspen.cluster.lag import LagCause
 from aspen.dns.answer.cluster_records import MemberRecords, PacketSource, PublishedNode
@@ -271,13 +271,20 @@ class NodeDns(Part):
     def backlogs(self) -> Iterator[Backlog[bytes]]:
         yield self.notifier.backlog
 
-    def checks(self) -> Iterator[Check]:
+    def health_checks(self) -> Iterator[Check]:
+        yield checks.UDP_WORKERS
         if self.settings.forward_for:
-            yield self._upstream.check()
-            yield self._upstream.check_rules()
+            yield from (checks.RESOLVERS, checks.FORWARD_RULES)
 
-    def liveness_checks(self) -> Iterator[Check]:
-        yield check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
+    def observe(self) -> Iterator[Observation]:
+        if self._settings_error:
+            yield Observation(codes.SETTING_UNUSABLE, self._settings_error)
+        if self.settings.forward_for:
+            yield from self._upstream.check_resolvers()
+            yield from self._upstream.check_rules()
+
+    def observe_liveness(self) -> Iterator[Observation]:
+        return check_workers(self.heartbeats, self.started, self.node.clock.monotonic_ms())
 
     def on_progress(self) -> None:
         """Pick up changes to the replica, and notify secondaries."""
@@ -336,9 +343,6 @@ class NodeDns(Part):
             workers.settings = self.settings
             self._page.settings_version += 1
             self._page.notices += 1
-
-    async def other_problems(self) -> list[Observation]:
-        return [Observation(codes.SETTING_UNUSABLE, self._settings_error)] if self._settings_error else []
 
     # --- staleness ----------------------------------------------------------------------------
 
@@ -590,22 +594,16 @@ def _worker_metrics(pids: Sequence[int]) -> Iterator[Metric]:
     yield counters("aspen_dns_worker_cpu_seconds", "CPU time of a UDP worker.", "worker", cpu)
 
 
-def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> Check:
+def check_workers(heartbeats: WorkerHeartbeats, started: bool, now_ms: int) -> Iterator[Observation]:
     """Check that the UDP worker processes are responsive."""
-    name = "udp_workers"
-    unresponsive = heartbeats.stuck_workers(now_ms)
-    if unresponsive:
+    if unresponsive := heartbeats.stuck_workers(now_ms):
         worker_numbers = ", ".join(map(str, unresponsive))
-        reason = f"UDP workers not responding: {worker_numbers} (of {heartbeats.worker_count})"
-        if len(unresponsive) == heartbeats.worker_count:
-            return Check.failed(name, HealthState.UNHEALTHY, reason, codes.DNS_WORKERS_DOWN)
-        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
-    if not started:
-        reason = "the UDP workers are starting"
-        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
-    restarted_ms = heartbeats.last_restart_ms
-    if restarted_ms is not None and now_ms - restarted_ms < DNS_WORKER_DEGRADED_MS:
-        ago_s = (now_ms - restarted_ms) // 1000
-        reason = f"a UDP worker was restarted {ago_s} s ago"
-        return Check.failed(name, HealthState.DEGRADED, reason, codes.DNS_WORKER_FAILING)
-    return Check(name)
+        are_all = len(unresponsive) == heartbeats.worker_count
+        details = f"UDP workers not responding: {worker_numbers} (of {heartbeats.worker_count})"
+        yield Observation(codes.DNS_WORKERS_DOWN if are_all else codes.DNS_WORKER_FAILING, details)
+    elif not started:
+        yield Observation(codes.DNS_WORKER_FAILING, "the UDP workers are starting")
+    elif heartbeats.last_restart_ms is not None:
+        ago_ms = now_ms - heartbeats.last_restart_ms
+        if ago_ms < DNS_WORKER_DEGRADED_MS:
+            yield Observation(codes.DNS_WORKER_FAILING, f"a UDP worker was restarted {ago_ms // 1000} s ago")

@@ -13,8 +13,9 @@ from aspen.base import limits
 from aspen.base.cgroups import available_cores
 from aspen.base.telemetry.descriptors import file_limit
 from aspen.base.telemetry.metrics import counter, counters, gauge, gauges, process_samples
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
+from aspen.cluster.health.report import Observation
 from aspen.config import ClusterBootstrapConfig
 from aspen.http.server.listeners import HTTP_ALPN
 from aspen.node.base import NodeBase, Part
@@ -102,15 +103,14 @@ class FrontEnd(Part):
             ports["dot"] = Port(dot.acceptor, None, dot, (DOT_ALPN,))
         return ports
 
-    def checks(self) -> Iterator[Check]:
-        if not self._workers.count:
-            return
-        failed_at_s = self._workers.failed_at_s
-        if failed_at_s is None or time.monotonic() - failed_at_s > limits.FRONT_END_DEGRADED_MS / 1_000:
-            yield Check("front_end")
-        else:
-            reason = f"a front-end worker failed {time.monotonic() - failed_at_s:.0f} s ago"
-            yield Check.failed("front_end", HealthState.DEGRADED, reason, codes.HTTP_WORKER_FAILING)
+    def health_checks(self) -> list[Check]:
+        return [checks.FRONT_END] if self._workers.count else []
+
+    def observe(self) -> Iterator[Observation]:
+        if self._workers.count and self._workers.failed_at_s is not None:
+            ago_s = time.monotonic() - self._workers.failed_at_s
+            if ago_s <= limits.FRONT_END_DEGRADED_MS / 1_000:
+                yield Observation(codes.HTTP_WORKER_FAILING, f"a front-end worker failed {ago_s:.0f} s ago")
 
     def metrics(self) -> Iterator[Metric]:
         workers = self._workers

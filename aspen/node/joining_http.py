@@ -22,7 +22,8 @@ import msgspec
 
 from aspen.base.networks import Networks
 from aspen.base.systemd import ActivatedSockets
-from aspen.cluster.health.checks import PUBLIC, Check, Health, HealthState, add_health
+from aspen.cluster.health.checks import HealthState
+from aspen.cluster.health.endpoints import PUBLIC, CheckOutcome, Health, add_health
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.listen_addresses import is_loopback_only
 from aspen.errors import HttpError, NotReady
@@ -112,5 +113,5 @@ class JoiningHttp:
         return f"this node is waiting to join a cluster: {self._progress}"
 
     def _health(self) -> Health:
-        check = Check(JOINING_CHECK, HealthState.UNHEALTHY, self._reason(), PUBLIC)
+        check = CheckOutcome(JOINING_CHECK, HealthState.UNHEALTHY, self._reason(), PUBLIC)
         return Health((check,), alive=True, answers=False, ready=False)

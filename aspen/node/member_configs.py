@@ -32,7 +32,7 @@ class ConfigDifferences(Part):
         needs.dht_publishing = self.node.packets.count() > 0
         return needs
 
-    async def other_problems(self) -> list[Observation]:
+    def observe(self) -> list[Observation]:
         node = self.node
         members = node.member_configs()
         configs = {node.node_id: members.own, **members.other_voters, **members.other_learners}

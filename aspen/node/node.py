@@ -180,6 +180,7 @@ class Node(NodeBase):
             self,
             dns,
             connectivity,
+            kv.service_problems,
             currency.own,
             lambda: membership.awaits_promotion(self.status_source.reachability()),
         )

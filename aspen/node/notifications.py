@@ -70,7 +70,7 @@ class NodeNotifications(Part):
                 return
         self._in_use.set()
 
-    async def other_problems(self) -> list[Observation]:
+    def observe(self) -> list[Observation]:
         destinations = self._destinations.all() if self._in_use.is_set() else {}
         observations = [
             Observation(codes.DESTINATION_FAILING, failure, name)

@@ -21,8 +21,8 @@ from aspen.base.telemetry.metrics import counter, counters, gauge, histograms
 from aspen.base.z32 import decode_key
 from aspen.cluster.config_changes import close_publishing
 from aspen.cluster.duties import LeaderTask, PacketExpiry
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.publishers import Refusals
 from aspen.cluster.health.report import Observation
 from aspen.config import ClusterBootstrapConfig, format_address
@@ -119,8 +119,8 @@ class Pkarr(Part):
         yield PacketExpiry(node.proposer, node.packets, cutoff_ms, self._lifetimes_ms)
         yield self._eviction
 
-    async def other_problems(self) -> Iterable[Observation]:
-        return list(self._refusals.problems())
+    def observe(self) -> Iterable[Observation]:
+        return self._refusals.problems()
 
     def _lifetimes_ms(self) -> tuple[int, int]:
         members = self.node.member_configs()
@@ -212,8 +212,11 @@ class Dht(Part):
             await connection.wait_for(DhtState.CONNECTED)
             log.info("dht_connected")
 
-    def checks(self) -> Iterator[Check]:
-        yield check_dht(self.client.connection, self._republish_interval_s())
+    def health_checks(self) -> list[Check]:
+        return [checks.DHT]
+
+    def observe(self) -> Iterator[Observation]:
+        return check_dht(self.client.connection, self._republish_interval_s())
 
     def _republish_interval_s(self) -> float:
         return self._republish.interval_s(self.node.clock.wall_ms()) if self.publishes else 0.0
@@ -271,23 +274,16 @@ class Dht(Part):
             log.info("dht_packet_not_stored", key=newer.z32, reason=str(error))
 
 
-def check_dht(connection: DhtConnection, republish_interval_s: float) -> Check:
-    reasons = []
-    problems = []
+def check_dht(connection: DhtConnection, republish_interval_s: float) -> Iterator[Observation]:
     if connection.state is DhtState.UNREACHABLE:
-        reasons.append(f"{connection.failure}: {UNREACHABLE_HINT}")
-        problems.append(Observation(codes.DHT_UNREACHABLE, connection.failure))
+        yield Observation(codes.DHT_UNREACHABLE, connection.failure)
     lifetime_s = limits.DHT_ITEM_LIFE_MS / 1_000
     if republish_interval_s > lifetime_s:
-        minutes = f"{republish_interval_s / 60:.0f} minutes"
-        reasons.append(
-            f"republishing all packets takes at least {minutes}, but they expire from the DHT after "
-            f"{lifetime_s / 60:.0f}: check that the DHT is reachable, or raise dns_server.dht_publish_per_sec"
+        details = (
+            f"a round takes at least {republish_interval_s / 60:.0f} minutes, but they expire after "
+            f"{lifetime_s / 60:.0f}"
         )
-        problems.append(Observation(codes.DHT_SLOW, f"a round takes at least {minutes}"))
-    if not problems:
-        return Check("dht", HealthState.HEALTHY)
-    return Check("dht", HealthState.DEGRADED, "; ".join(reasons), problems=tuple(problems))
+        yield Observation(codes.DHT_SLOW, details)
 
 
 class PkarrDiscovery(Part):

@@ -16,8 +16,8 @@ from aspen.cluster.backup import Backups
 from aspen.cluster.currency import Currency
 from aspen.cluster.divergence import Divergence
 from aspen.cluster.duties import LeaderTask
-from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health import checks, codes
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.merge import member_labels
 from aspen.cluster.health.report import Observation
 from aspen.cluster.level import Process, member_process
@@ -101,16 +101,17 @@ class NodeStatus(Part):
         after_ms = self.node.config.replace_after_secs * 1_000
         yield VoterReplacement(self.node.cluster_proposer, self.reachable_spares, after_ms)
 
-    def checks(self) -> Iterator[Check]:
-        reachability = Reachability() if self._consensus.removed else self.reachability()
-        yield check_members(reachability, self.node.config.auto_cluster)
+    def health_checks(self) -> list[Check]:
+        return [checks.MEMBERS]
 
-    async def other_problems(self) -> list[Observation]:
-        """Two voters are less available than one, though each of them is healthy."""
+    def observe(self) -> Iterator[Observation]:
+        if self._consensus.removed:
+            return
         roster = self._consensus.roster
-        if self._consensus.removed or roster.joint or len(roster.conf_state.voters) != _FRAGILE_VOTERS:
-            return []
-        return [Observation(codes.VOTERS_MISSING, "it has two, so the failure of either stops all writes")]
+        # Two voters are less available than one, though each of them is healthy.
+        if not roster.joint and len(roster.conf_state.voters) == _FRAGILE_VOTERS:
+            yield Observation(codes.TWO_VOTERS, "it has two, so the failure of either stops all writes")
+        yield from check_members(self.reachability(), self.node.config.auto_cluster)
 
     def reachability(self) -> Reachability:
         """Return which members are reachable from this node, and what that means for the quorum."""
@@ -215,41 +216,33 @@ class NodeStatus(Part):
         )
 
 
-def check_members(reachability: Reachability, auto_cluster: int = 0) -> Check:
-    """Check that all members are reachable and current, and that there are as many voters as intended.
-
-    If a majority is unreachable, there is no leader either, and `check_leader` reports that as unhealthy.
-    Voters with disk faults still answer heartbeats, so there can be a leader even though nothing can be
-    written. This check therefore reports that case as unhealthy itself.
-    """
-    reasons = [failures] if (failures := str(reachability)) else []
-    problems = list(_member_problems(reachability)) if failures else []
-    if reachability.disk_faults and not reachability.has_working_majority:
-        return Check("members", HealthState.UNHEALTHY, failures, problems=tuple(problems))
+def check_members(reachability: Reachability, auto_cluster: int = 0) -> Iterator[Observation]:
+    """Check that all members are reachable and current, and that there are as many voters as intended."""
+    if str(reachability):
+        yield from _member_problems(reachability)
     if 0 < reachability.voters < auto_cluster:
-        count = f"{reachability.voters} of {auto_cluster}"
-        reasons.append(f"the cluster has only {count} voters (`auto_cluster`)")
-        problems.append(Observation(codes.VOTERS_MISSING, f"it has {count} (`auto_cluster`)"))
-    if reasons:
-        return Check("members", HealthState.DEGRADED, "; ".join(reasons), problems=tuple(problems))
-    return Check("members")
+        details = f"it has {reachability.voters} of {auto_cluster} (`auto_cluster`)"
+        yield Observation(codes.VOTERS_MISSING, details)
 
 
 def _member_problems(reachability: Reachability) -> Iterator[Observation]:
+    summary = reachability.voter_summary
     if reachability.has_working_majority:
         for node_id, currency in reachability.stalled.items():
-            yield Observation(codes.MEMBER_BEHIND, currency.describe("it"), node_id=node_id)
+            yield Observation(codes.OTHER_BEHIND, f"{currency.describe('it')}: {summary}", node_id=node_id)
     else:
         labels = member_labels(reachability.names)
         faults = dict.fromkeys(reachability.unreachable, "is unreachable")
         faults |= {node_id: f"has a {fault} disk" for node_id, fault in reachability.disk_faults.items()}
         details = " and ".join(f"{labels.get(node_id, node_id)} {fault}" for node_id, fault in faults.items())
-        yield Observation(codes.NO_QUORUM, details)
+        # An unreachable majority leaves no leader, which makes the node unhealthy. Voters with disk faults
+        # still answer heartbeats, so there can be a leader even though nothing can be written.
+        yield Observation(codes.NO_QUORUM_OF_DISKS if reachability.disk_faults else codes.NO_QUORUM, details)
     for node_id, fault in reachability.disk_faults.items():
-        code = codes.DISK_FULL if fault == DiskFault.FULL else codes.DISK_FAILING
-        yield Observation(code, f"it reports a {fault} disk", node_id=node_id)
+        code = codes.OTHER_DISK_FULL if fault == DiskFault.FULL else codes.OTHER_DISK_FAILING
+        yield Observation(code, f"it has a {fault} disk: {summary}", node_id=node_id)
     are_all_learners = reachability.voters_reachable == reachability.voters
-    consequence = "" if are_all_learners else reachability.quorum_summary
+    consequence = "" if are_all_learners else summary
     for node_id in reachability.unreachable:
         code = codes.MEMBER_LINK_DOWN if node_id in reachability.without_path else codes.MEMBER_UNREACHABLE
         yield Observation(code, consequence, node_id=node_id)
@@ -313,6 +306,11 @@ class Reachability(NamedTuple):
             failures.append(f"{subject} unreachable")
         if not failures:
             return ""
+        return add_member_names(f"{', '.join(failures)}: {self.voter_summary}", self.names)
+
+    @property
+    def voter_summary(self) -> str:
+        """How many voters still work, and what follows from that."""
         if self.has_working_majority and self.voters_current < self.voters_working:
             verb = "is" if self.voters_current == 1 else "are"
             summary = f"{self.voters_current} of {self.voters} voters {verb} current"
@@ -321,7 +319,7 @@ class Reachability(NamedTuple):
         else:
             verb = "is" if self.voters_reachable == 1 else "are"
             summary = f"{self.voters_reachable} of {self.voters} voters {verb} reachable"
-        return add_member_names(f"{', '.join(failures)}: {summary}, {self.quorum_summary}", self.names)
+        return f"{summary}, {self.quorum_summary}"
 
     @property
     def quorum_summary(self) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
@@ -15,28 +14,22 @@ from aspen.base import limits
 from aspen.base.telemetry.descriptors import file_limit
 from aspen.base.telemetry.metrics import counter, counters, gauge, gauges, histogram
 from aspen.cluster.health import codes
-from aspen.cluster.health.checks import Check, HealthState
 from aspen.cluster.health.report import Code, Observation
 from aspen.config import DnsServerConfig
 from aspen.config.forwarding import forwarding_errors, parse_resolver
 from aspen.dns.answer.forward_rules import Rule
 from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.answer.settings import DnsSettings
-from aspen.dns.resolver_query import Outcome, Resolver
+from aspen.dns.resolver_query import Outcome
 from aspen.dns.resolvers import Resolvers
 from aspen.dns.wire.cookies import CookieMaker
 from aspen.errors import ConfigError
-from aspen.http.permissions import ALL_ZONES
 from aspen.identity import Address
 from aspen.nameserver.upstream import UpstreamAnswers, UpstreamDatagrams, UpstreamResult
 from aspen.nameserver.upstream_routes import UpstreamRoutes
 from aspen.state.settings import LmdbSettings
 from aspen.state.zones.forward_rules import FORWARD_RULES, compile_rule
 from aspen.zones.primary.handler import PrimaryHandler
-
-# The health check names at most this many faulty servers of rules.
-_FORWARD_REPORTED_FAULTS: Final = 8
-
 
 _FAULTS: Final = {
     Outcome.SILENT: "has not answered",
@@ -90,23 +83,14 @@ class NodeUpstream:
     def _rule_names(self) -> dict[Rule, str]:
         return {compile_rule(rule): name for name, rule in FORWARD_RULES.all(self._cluster_settings).items()}
 
-    def check_rules(self) -> Check:
-        """Check the servers of the forwarding rules. Only those who may list the rules get the reason."""
+    def check_rules(self) -> Iterator[Observation]:
+        """Check the servers of the forwarding rules."""
         used = self._routes.used_rules().items()
-        faulty = [(rule, server) for rule, servers in used for server in servers.members if server.fault]
+        faulty = {rule: servers for rule, servers in used if any(server.fault for server in servers.members)}
         names = self._rule_names() if faulty else {}
-        reasons = [
-            f"forwarding rule {names[rule]}: {_describe(server)}" for rule, server in faulty if rule in names
-        ]
-        if not reasons:
-            return Check("forward_rules")
-        reason = "; ".join(reasons[:_FORWARD_REPORTED_FAULTS])
-        problems = tuple(
-            _observe(servers, codes.FORWARD_RULE_FAILING, codes.FORWARD_RULE_DOWN, names[rule])
-            for rule, servers in used
-            if rule in names and any(server.fault for server in servers.members)
-        )
-        return Check("forward_rules", HealthState.DEGRADED, reason, ALL_ZONES, problems=problems)
+        for rule, servers in faulty.items():
+            if rule in names:
+                yield from _observe(servers, codes.FORWARD_RULE_FAILING, codes.FORWARD_RULE_DOWN, names[rule])
 
     def check_listen_addresses(self, addresses: list[Address]) -> None:
         """Raise `ConfigError` if this node is one of its own resolvers.
@@ -117,14 +101,8 @@ class NodeUpstream:
         if errors:
             raise ConfigError(*errors)
 
-    def check(self) -> Check:
-        """Check the resolvers. A node without any still serves its own names, so it is only degraded."""
-        resolvers = self._resolvers.members
-        if all(resolver.fault is None for resolver in resolvers):
-            return Check("resolvers")
-        reason = "; ".join(map(_describe, resolvers))
-        problem = _observe(self._resolvers, codes.RESOLVER_FAILING, codes.RESOLVERS_DOWN)
-        return Check("resolvers", HealthState.DEGRADED, reason, problems=(problem,))
+    def check_resolvers(self) -> Iterator[Observation]:
+        return _observe(self._resolvers, codes.RESOLVER_FAILING, codes.RESOLVERS_DOWN)
 
     def metrics(self, limited_in_workers: int) -> Iterator[Metric]:
         results = {result.value: self.answers.results[result] for result in UpstreamResult}
@@ -154,15 +132,9 @@ def _general_servers(config: DnsServerConfig) -> list[Address]:
     return [parse_resolver(text) for text in config.resolvers] if config.forward_for else []
 
 
-def _observe(servers: Resolvers, some_fail: Code, all_fail: Code, rule: str = "") -> Observation:
+def _observe(servers: Resolvers, some_fail: Code, all_fail: Code, rule: str = "") -> Iterator[Observation]:
     faults = [f"{server.text} {_FAULTS[server.fault]}" for server in servers.members if server.fault]
-    return Observation(
-        all_fail if len(faults) == len(servers.members) else some_fail, ", ".join(faults), rule
-    )
-
-
-def _describe(resolver: Resolver) -> str:
-    if resolver.fault is None:
-        return f"{resolver.text} is working"
-    since = datetime.fromtimestamp(resolver.fault_since_s, UTC)
-    return f"{resolver.text} {_FAULTS[resolver.fault]} since {since:%Y-%m-%d %H:%M} UTC"
+    if faults:
+        code = all_fail if len(faults) == len(servers.members) else some_fail
+        since_s = max(server.fault_since_s for server in servers.members if server.fault)
+        yield Observation(code, ", ".join(faults), rule, since_ms=int(since_s * 1_000))

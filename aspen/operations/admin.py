@@ -200,7 +200,7 @@ BACKUP: Final = _cluster(
 
 JOINING_CHECK: Final = "joining"
 """The only health check of a new node that is still waiting for its peers."""
-_HEALTH_TYPES: Final = "aspen.cluster.health.checks:"
+_HEALTH_TYPES: Final = "aspen.cluster.health.endpoints:"
 _health: Final = partial(Operation, tag="health", right=Permission.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(
     "GET /healthz",

@@ -316,10 +316,10 @@ async def test_a_second_repair_is_a_problem(nodes, may_repair):
     may_repair.set()
     damage(three)
     await repaired(three)
-    assert not await three.repair.other_problems()
+    assert not list(three.repair.observe())
     flip_bit(three)
     await repaired(three, times=2)
-    [problem] = await three.repair.other_problems()
+    [problem] = three.repair.observe()
     assert problem.code.name == "repairs_repeated"
     assert str(three.store.data_dir) in problem.details
 
@@ -360,7 +360,7 @@ async def test_the_quarantine_outlasts_the_good_copy_and_ends_without_a_quorum(n
 
     victim = await nodes.start("3", node_id=3, **SETTINGS)
     assert await answer_of(victim) == "SERVFAIL"
-    assert [problem.code.name for problem in state_check(victim).problems] == ["store_damaged"]
+    assert [code.name for code in state_check(victim).codes] == ["store_damaged"]
     assert await accept_damage(victim)
     await answers_become([victim], WRONG if spoil is flip_bit else RIGHT)
     assert await status_of(victim, "GET", "/readyz?for=dns") == 200

@@ -69,8 +69,8 @@ async def test_disk_faults_withhold_addresses_only_while_a_majority_works(member
     disks.fail(voter, "full")
     disks.fail(learner, "stalled")
     await register(leader, NEW)
-    await withholds(voter, "disk_full", "because its disk is full")
-    await withholds(learner, "disk_stalled", "because its disk is stalled")
+    await withholds(voter, "disk_full", "out of sync: its disk is full")
+    await withholds(learner, "disk_stalled", "out of sync: its disk is stalled")
     await answers(other, NEW)
 
     await other.shutdown()  # The full voter still acknowledges heartbeats, but nothing can be committed.
@@ -89,7 +89,7 @@ async def test_cut_link_and_long_catch_up_withhold_addresses(members, monkeypatc
         for node in (leader, voter):  # Another leader would reach everybody.
             drop_frames(patch, other, node, MessageType.PRE_VOTE)
         await register(leader, NEW)
-        await withholds(voter, "leader_unreachable", "because it can't reach the leader")
-        await withholds(learner, "catching_up", "because it is still catching up")
+        await withholds(voter, "leader_unreachable", "out of sync: it can't reach the leader")
+        await withholds(learner, "catching_up", "out of sync: it is still catching up")
     for node in members:
         await answers(node, NEW)

@@ -196,11 +196,14 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
 
         paths = {"/readyz": 503, "/healthz": 200, "/readyz?for=dns": 200}
         assert {path: last.request("GET", path).status for path in paths} == paths
-        assert "no leader is known" in last.request("GET", "/health").json["reasons"]
-        unreachable = ", ".join(f"{node.node_id} ({socket.gethostname()})" for node in others)
-        named = f"nodes {unreachable} are unreachable".encode()
+        assert (
+            "the cluster has no leader and can't accept changes"
+            in last.request("GET", "/health").json["reasons"]
+        )
+        named = [f"node {node.node_id} ({socket.gethostname()}) is unreachable".encode() for node in others]
         wait_until(
-            lambda: named in last.probe("/health").body, "the health report names the unreachable nodes"
+            lambda: all(each in last.probe("/health").body for each in named),
+            "the health report names the unreachable nodes",
         )
         wait_until(lambda: last.probe("/health").status == 503, "the outage outlasts an election")
         checks = {check["name"]: check["status"] for check in last.cli_json("health", code=1)["checks"]}

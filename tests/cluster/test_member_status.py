@@ -17,10 +17,11 @@ LOSSES = [
     (
         0,
         "one more failure stops all writes",
-        "nodes 4 (db-4), 5 (db-5) are unreachable: 3 of 5 voters are reachable",
+        "node 4 (db-4) is unreachable: 3 of 5 voters are reachable, one more failure stops all writes; "
+        "node 5 (db-5) is unreachable: 3 of 5 voters are reachable",
     ),
-    (-1, "no quorum until 1 more voter recovers", "are unreachable: 2 of 5 voters are reachable"),
-    (-2, "no quorum until 2 more voters recover", "are unreachable: 1 of 5 voters is reachable"),
+    (-1, "no quorum until 1 more voter recovers", "is unreachable: 2 of 5 voters are reachable"),
+    (-2, "no quorum until 2 more voters recover", "is unreachable: 1 of 5 voters is reachable"),
 ]
 
 
@@ -64,7 +65,7 @@ async def test_unreachable_learner_does_not_affect_quorum(nodes):
     await add_absent_learner(node := await nodes.bootstrap("1"))
     status, reason = await status_when(node)
     assert (status["voters_reachable"], status["failure_tolerance"]) == (1, 0)
-    assert reason == "node 2 is unreachable: 1 of 1 voters is reachable, one more failure stops all writes"
+    assert reason == "node 2 is unreachable"
 
 
 async def test_node_without_a_cluster_reports_no_unreachable_members(nodes):

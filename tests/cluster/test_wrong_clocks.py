@@ -187,7 +187,7 @@ def test_a_clock_that_was_corrected_during_a_restart_needs_confirmation(alone, b
     clock.set_error(0)
     node.start()
     node.wait_ready()
-    assert "aspen cluster confirm-clock" in clock_check(node)["reason"]
+    assert "aspen cluster confirm-clock" in clock_check(node)["hint"]
     if by == "command":
         assert node.cli_json("cluster", "confirm-clock")["changed"]
     elif by == "dashboard":

@@ -382,8 +382,10 @@ async def test_silent_resolver_is_asked_last_until_it_recovers(server, monkeypat
     assert summary(await server.ask("www.public.")) == PUBLIC
     check = await resolvers_check(server)
     assert check["status"] == "degraded"
-    assert check["reason"].startswith(f"{server.first.address} has not answered since ")
-    assert check["reason"].endswith(f"; {server.second.address} is working")
+    headline, _, details = check["reason"].partition(": ")
+    assert headline == "a resolver is failing for this node"
+    assert details.startswith(f"{server.first.address} has not answered since ")
+    assert server.second.address not in details
     assert await metric(server, "aspen_dns_resolver_up", resolver=server.first.address) == 0
 
     set_limit(monkeypatch, "DNS_UPSTREAM_NEXT_MS", 60_000)

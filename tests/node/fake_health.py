@@ -3,6 +3,8 @@
 from types import SimpleNamespace as Part
 
 from aspen.cluster.currency import Currency
+from aspen.cluster.health.checks import CHECKS
+from aspen.cluster.health.endpoints import group_by_check
 from aspen.nameserver.udp import WorkerHeartbeats
 from aspen.node import acme, clock, dns, health, status
 from aspen.node.zones import check_signatures
@@ -32,11 +34,11 @@ def verdict(name: str, **facts) -> str:
     changing = Part(conf_state=joint, members=[Part(node_id=number) for number in range(1, 6)])
     stalled = {node_id: Currency(state) for node_id, state in fact("stalled", {}).items()}
     reachability = status.compute_reachability(changing, fact("heard", ()), {}, fact("disks", {}), stalled)
-    check = {
+    problems = {
         "disk_writer": lambda: health.check_writer(shell),
         "udp_workers": lambda: dns.check_workers(pulses, fact("started", True), fact("at_ms", 0)),
         "membership": lambda: health.check_membership(member),
-        "leader": lambda: health.check_leader(member),
+        "leader": lambda: health.check_membership(member),
         "members": lambda: status.check_members(reachability, fact("auto_cluster", 0)),
         "replication": lambda: health.check_replica(
             Currency(fact("currency", "current")), fact("for_ms", 0), fact("max_stale_ms", 60_000)
@@ -47,6 +49,7 @@ def verdict(name: str, **facts) -> str:
         "signatures": lambda: check_signatures(zones, NOW_S, fact("locked", ()), fact("failed", 0)),
         "clock": lambda: clock.check_clock(fact("ahead_ms")),
     }[name]()
-    assert check.name == name
-    assert bool(check.problems) == (check.status != "healthy")
+    outcomes = group_by_check(problems, [CHECKS[name]], "node {}".format)
+    [check] = [each for each in outcomes if each.name == name]
+    assert bool(check.codes) == (check.status != "healthy")
     return f"{check.status}: {check.reason}"

@@ -115,5 +115,5 @@ def test_node_that_receives_a_snapshot_is_not_told_to_bootstrap(lab):
     join(learner, leader)
     wait_until(lambda: "receiving a snapshot" in learner.log(), "the snapshot begins", 60)
     report = doctor(learner)
-    assert "this node is receiving the cluster's data" in report
+    assert "this node is out of sync: it is receiving the cluster's data" in report
     assert not any(advice in report for advice in ("cluster init", "add-learner", "firewall")), report

@@ -20,8 +20,8 @@ SECOND_STANDS = [([second, 7], 0, second * 1000) for second in range(12)]
 """Heartbeats of the workers, the number of their restarts, and when both were seen."""
 RESTARTED = [([1], 0, 0), ([2], 1, 1_000)]
 SHOWN_MS = 1_000 + DNS_WORKER_DEGRADED_MS
-SILENT = "UDP workers not responding: "
-NO_LEADER = "no leader is known"
+SILENT = "this node * queries*: UDP workers not responding: "
+NO_LEADER = "the cluster has no leader and can't accept changes"
 CASES = {
     "disk_writer": [
         ({}, WELL),
@@ -32,7 +32,7 @@ CASES = {
     ],
     "udp_workers": [
         ({"at_ms": 1_000_000}, WELL),
-        ({"started": False}, "degraded: the UDP workers are starting"),
+        ({"started": False}, "degraded: this node may miss DNS queries: the UDP workers are starting"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 (of 2)"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_STUCK_MS}, f"unhealthy: {SILENT}*"),
         ({"pulses": [*SECOND_STANDS, ([12, 8], 0, 12_000)], "at_ms": 12_000}, WELL),
@@ -57,26 +57,33 @@ CASES = {
         ),
         (
             {"heard": {1, 2, 3, 4, 5}, "stalled": {5: "behind"}},
-            "degraded: node 5 has not caught up *: 4 of 5 voters are current, one more failure stops *",
+            "degraded: node 5 is out of sync: it has not caught up *: "
+            "4 of 5 voters are current, one more failure stops *",
         ),
         (
             {"heard": {1, 2, 3}, "stalled": dict.fromkeys((1, 2, 3), "no_contact")},
-            "degraded: nodes 4, 5 are unreachable: *, no quorum until 1 more voter recovers",
+            "degraded: * lost its quorum *; node 4 is unreachable: *; node 5 is unreachable: *, "
+            "no quorum until 1 more voter recovers",
         ),
         ({"heard": {1, 2, 3, 4, 5}, "disks": {4: "full"}, "stalled": {5: "behind"}}, "degraded: *"),
         ({"heard": {1, 2, 3, 4, 5}, "disks": {4: "full", 5: "full"}}, "unhealthy: *"),
         ({"heard": {1, 2, 3, 4, 5}, "auto_cluster": 5}, WELL),
-        ({"heard": {1, 2, 3, 4, 5}, "auto_cluster": 7}, "degraded: the cluster has only 5 of 7 voters *"),
+        (
+            {"heard": {1, 2, 3, 4, 5}, "auto_cluster": 7},
+            "degraded: the cluster has too few voters: it has 5 of 7 *",
+        ),
     ],
     "replication": [
         ({"for_ms": 60_000}, WELL),
-        ({"currency": "behind"}, "degraded: this node has not caught up with the cluster"),
-        ({"currency": "no_contact"}, "degraded: this node has no contact with a leader"),
-        ({"currency": "disk_fault"}, "degraded: this node can't write to its disk"),
+        ({"currency": "behind"}, "degraded: this node is out of sync: it has not caught up with the cluster"),
+        ({"currency": "no_contact"}, "degraded: this node is out of sync: it has no contact with a leader"),
+        ({"currency": "disk_fault"}, "degraded: this node is out of sync: it can't write to its disk"),
         ({"for_ms": 61_000}, "degraded: * for 61 s: *"),
         ({"for_ms": 61_000, "max_stale_ms": 0}, WELL),
     ],
-    "disk": [({"no_room": StorageFull("quota")}, "unhealthy: no free space: quota")],
+    "disk": [
+        ({"no_room": StorageFull("quota")}, "unhealthy: this node * disk space left: no free space: quota")
+    ],
     "certificate": [
         ({"life_days": 397, "left_days": 15}, WELL),
         ({"life_days": 397, "left_days": 13}, "degraded: *"),
@@ -87,15 +94,22 @@ CASES = {
     "signatures": [
         ({}, WELL),
         ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 4}}, WELL),
-        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": 2}}, "degraded: signatures of b. *"),
-        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": -1}}, "unhealthy: signatures of b. *"),
-        ({"locked": [b"\4keys\4test\0"]}, "degraded: * keys of keys.test."),
-        ({"failed": 2}, "degraded: signatures of 2 zones can't be renewed: see this node's log"),
+        (
+            {"presigned_days": {b"\1a\0": 9, b"\1b\0": 2}},
+            "degraded: the zone b has * that expire soon: * 2.0 days *",
+        ),
+        ({"presigned_days": {b"\1a\0": 9, b"\1b\0": -1}}, "unhealthy: the zone b has expired *"),
+        ({"locked": [b"\4keys\4test\0"]}, "degraded: DNSSEC keys can't be decrypted * keys.test *"),
+        ({"failed": 1, "presigned_days": {b"\1b\0": -1}}, "unhealthy: *; and at least 1 more *"),
+        ({"failed": 2}, "degraded: DNSSEC signatures can't be renewed: this affects 2 zones *"),
     ],
     "clock": [
         ({"ahead_ms": 0}, WELL),
         ({"ahead_ms": limits.CLOCK_TOLERANCE_MS}, "degraded: * 5.0 s ahead of *"),
-        ({"ahead_ms": -3_600_000}, "degraded: this node's clock is 3600.0 s behind the other nodes"),
+        (
+            {"ahead_ms": -3_600_000},
+            "degraded: the clock of this node is wrong: it is 3600.0 s behind the other nodes *",
+        ),
     ],
 }
 
@@ -129,8 +143,8 @@ async def test_low_disk_space_and_descriptors(tmp_path, monkeypatch):
         for free_blocks, files, status in [*cases, (0, 100, "unhealthy")]:
             found = await checks(free_blocks, files)
             assert (found["disk"]["status"], found["open_files"]["status"]) == (status, status)
-            assert found["open_files"]["reason"] == f"{files} of 100 file descriptors are in use" * (
-                files >= 80
+            assert found["open_files"]["reason"].partition(": ")[2] == (
+                f"{files} of 100 file descriptors are in use" * (files >= 80)
             )
         found = await checks(1_000, 100, most_files=resource.RLIM_INFINITY)
         assert (found["open_files"]["status"], found["certificate"]["status"]) == ("healthy", "healthy")

@@ -41,7 +41,8 @@ async def test_repeated_errors_degrade_health_until_they_stop(turn_clock, tmp_pa
         for _ in range(limits.INTERNAL_ERRORS_DEGRADED):
             assert await health(node) == ("healthy", "")
             assert (await get(node, "/v1/zones"))[0] == 500
-        reason = "repeated internal errors in the last 5 minutes: search the log for `request_failed`"
+        reason = "this node has had repeated internal errors: "
+        reason += "in the last 5 minutes, its log has `request_failed`"
         assert await health(node) == ("degraded", reason)
         assert node.health.health().ready
 

@@ -1,4 +1,4 @@
-"""Every kind of problem, with its severity, wording and remedy.
+"""Every kind of problem, with its severity, wording, remedy and health check.
 
 Alerts and scripts match the names, so those must not change. docs/reference/health.md lists them.
 """
@@ -7,6 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from aspen.cluster.health import checks
+from aspen.cluster.health.checks import Check, HealthState
 from aspen.cluster.health.report import Code
 from aspen.operations.problems import Severity, SubjectKind
 
@@ -22,9 +27,21 @@ def _define(
     remedy: str,
     *,
     needs_leader: bool = False,
+    degrades: Check | None = None,
+    fails: Check | None = None,
 ) -> Code:
-    CODES[name] = Code(name, severity, kind, headline, remedy, needs_leader)
+    """On a node that observes the problem, the check `degrades` is degraded, or `fails` is unhealthy."""
+    code = Code(name, severity, kind, headline, remedy, needs_leader)
+    CODES[name] = _with_check(code, degrades=degrades, fails=fails)
     return CODES[name]
+
+
+def _with_check(code: Code, *, degrades: Check | None = None, fails: Check | None = None) -> Code:
+    if fails is not None:
+        return replace(code, check=fails, status=HealthState.UNHEALTHY)
+    if degrades is not None:
+        return replace(code, check=degrades, status=HealthState.DEGRADED)
+    return replace(code, check=UNSET, status=UNSET)
 
 
 # The cluster and its membership
@@ -35,6 +52,7 @@ NO_QUORUM: Final = _define(
     "cluster",
     "The cluster has lost its quorum and can't accept changes",
     "Start or repair the failed members. If they are running, check the network between them and this node.",
+    degrades=checks.MEMBERS,
 )
 NO_LEADER: Final = _define(
     "no_leader",
@@ -43,6 +61,7 @@ NO_LEADER: Final = _define(
     "The cluster has no leader and can't accept changes",
     "An election takes a few seconds. If this lasts, run `aspen peers` on each voter to check its "
     "connections.",
+    degrades=checks.LEADER,
 )
 LEVEL_TOO_LOW: Final = _define(
     "level_too_low",
@@ -52,6 +71,7 @@ LEVEL_TOO_LOW: Final = _define(
     "Upgrade or stop the members that run an old release. If those are down, make an upgraded member the "
     "leader with `aspen cluster transfer-leader`.",
     needs_leader=True,
+    degrades=checks.FEATURE_LEVEL,
 )
 MEMBER_UNREACHABLE: Final = _define(
     "member_unreachable",
@@ -60,6 +80,7 @@ MEMBER_UNREACHABLE: Final = _define(
     "{subject} is unreachable",
     "Start the member, or check its network. If it is lost, remove it from the cluster and add a "
     "replacement.",
+    degrades=checks.MEMBERS,
 )
 MEMBER_LINK_DOWN: Final = _define(
     "member_link_down",
@@ -69,6 +90,7 @@ MEMBER_LINK_DOWN: Final = _define(
     "Allow traffic to quic_port between all members, or add a NAT relay. "
     "`aspen peers` shows the connections of each.",
     needs_leader=True,
+    degrades=checks.MEMBERS,
 )
 ADDRESS_LOST: Final = _define(
     "address_lost",
@@ -76,6 +98,7 @@ ADDRESS_LOST: Final = _define(
     "member",
     "{subject} can't be reached where it listens",
     "Give the machine that address again, or correct `host` and restart the node.",
+    fails=checks.LISTENERS,
 )
 RELAY_ON_VOTER: Final = _define(
     "relay_on_voter",
@@ -92,6 +115,7 @@ MEMBER_BEHIND: Final = _define(
     "Stop no other voter until it has caught up. If it doesn't, check its disk and its connection to the "
     "leader with `aspen peers`.",
     needs_leader=True,
+    degrades=checks.REPLICATION,
 )
 MEMBER_REMOVED: Final = _define(
     "member_removed",
@@ -99,6 +123,7 @@ MEMBER_REMOVED: Final = _define(
     "member",
     "{subject} was removed from the cluster, and its data is no longer updated",
     "Stop the node, or add it again with `aspen cluster add-learner` and restart it.",
+    fails=checks.MEMBERSHIP,
 )
 NOT_A_MEMBER: Final = _define(
     "not_a_member",
@@ -106,6 +131,7 @@ NOT_A_MEMBER: Final = _define(
     "member",
     "{subject} is not part of a cluster yet",
     "Add the node with `aspen cluster add-learner`, or create a cluster with `aspen cluster init`.",
+    degrades=checks.MEMBERSHIP,
 )
 VOTERS_MISSING: Final = _define(
     "voters_missing",
@@ -114,6 +140,7 @@ VOTERS_MISSING: Final = _define(
     "The cluster has too few voters",
     "Add a voter: run `aspen cluster ticket --setup` on a member and `aspen setup --join` on a new machine, "
     "or promote a learner with `aspen cluster promote`. With `auto_cluster`, start a node without data.",
+    degrades=checks.MEMBERS,
 )
 SETTINGS_DIFFER: Final = _define(
     "settings_differ",
@@ -129,6 +156,7 @@ MEMBER_DIVERGED: Final = _define(
     "member",
     "The data of {subject} is damaged",
     "The member repairs itself from an intact one. If this lasts, run `aspen health` on it.",
+    fails=checks.DATA_INTEGRITY,
 )
 STORE_DAMAGED: Final = _define(
     "store_damaged",
@@ -137,6 +165,7 @@ STORE_DAMAGED: Final = _define(
     "The data of {subject} is damaged, and it knows of no good copy",
     "It has stopped serving. Test its disk and memory. Start any other members, restore a backup with "
     "`aspen cluster restore`, or serve the data as it is with `aspen cluster accept-damage` on that node.",
+    fails=checks.DATA_INTEGRITY,
 )
 REPAIRS_REPEATED: Final = _define(
     "repairs_repeated",
@@ -151,6 +180,7 @@ DATA_SPLIT: Final = _define(
     "cluster",
     "The members' data differs, and no majority agrees",
     "Compare the members with `aspen cluster check`. docs/how-to/troubleshoot.md has the repair.",
+    degrades=checks.DATA_INTEGRITY,
 )
 BACKUPS_STOPPED: Final = _define(
     "backups_stopped",
@@ -167,6 +197,7 @@ WORK_OVERDUE: Final = _define(
     "Background work is overdue",
     "Fix the cause, or look for a slow disk if none is named. The leader retries by itself.",
     needs_leader=True,
+    degrades=checks.BACKGROUND_WORK,
 )
 
 # A member's machine and processes
@@ -177,6 +208,7 @@ DISK_FULL: Final = _define(
     "member",
     "{subject} has little or no disk space left",
     "Free some space, because a full disk blocks writes. `aspen node compact` shrinks the store.",
+    fails=checks.DISK,
 )
 DISK_FILLING: Final = _define(
     "disk_filling",
@@ -184,6 +216,7 @@ DISK_FILLING: Final = _define(
     "member",
     "{subject} is running low on disk space",
     "Free some space, or enlarge the disk. `aspen node compact` shrinks the store.",
+    degrades=checks.DISK,
 )
 DISK_FAILING: Final = _define(
     "disk_failing",
@@ -191,6 +224,7 @@ DISK_FAILING: Final = _define(
     "member",
     "The disk of {subject} is failing",
     "Check the device and the kernel's log (`dmesg`). The node recovers when its disk does.",
+    fails=checks.DISK,
 )
 WRITER_FAILED: Final = _define(
     "writer_failed",
@@ -198,6 +232,7 @@ WRITER_FAILED: Final = _define(
     "member",
     "{subject} can't store changes",
     "Check the end of the node's log and its disk, and then restart it.",
+    fails=checks.DISK_WRITER,
 )
 STORE_FULL: Final = _define(
     "store_full",
@@ -205,6 +240,7 @@ STORE_FULL: Final = _define(
     "member",
     "The store of {subject} is about to reach its maximum size",
     "Restart the node now, which reserves a larger memory map. A full map blocks even deletions.",
+    fails=checks.STORE_SIZE,
 )
 STORE_FILLING: Final = _define(
     "store_filling",
@@ -212,6 +248,7 @@ STORE_FILLING: Final = _define(
     "member",
     "The store of {subject} is approaching its maximum size",
     "Restart the node soon, which reserves a larger memory map.",
+    degrades=checks.STORE_SIZE,
 )
 STORE_NOT_LOCKED: Final = _define(
     "store_not_locked",
@@ -219,6 +256,7 @@ STORE_NOT_LOCKED: Final = _define(
     "member",
     "{subject} can't lock its store in memory",
     "Raise the limit (`LimitMEMLOCK=` in systemd), or add memory.",
+    degrades=checks.LOCKED_MEMORY,
 )
 FILES_EXHAUSTED: Final = _define(
     "files_exhausted",
@@ -226,6 +264,7 @@ FILES_EXHAUSTED: Final = _define(
     "member",
     "{subject} has almost no file descriptors left",
     "Raise the limit (`LimitNOFILE=` in systemd), or find the clients that open so many connections.",
+    fails=checks.OPEN_FILES,
 )
 FILES_LOW: Final = _define(
     "files_low",
@@ -233,6 +272,7 @@ FILES_LOW: Final = _define(
     "member",
     "{subject} is running low on file descriptors",
     "Raise the limit (`LimitNOFILE=` in systemd), or find the clients that open so many connections.",
+    degrades=checks.OPEN_FILES,
 )
 DNS_WORKERS_DOWN: Final = _define(
     "dns_workers_down",
@@ -240,6 +280,7 @@ DNS_WORKERS_DOWN: Final = _define(
     "member",
     "{subject} doesn't answer DNS queries over UDP",
     "Check the node's log, and restart it.",
+    fails=checks.UDP_WORKERS,
 )
 DNS_WORKER_FAILING: Final = _define(
     "dns_worker_failing",
@@ -247,6 +288,7 @@ DNS_WORKER_FAILING: Final = _define(
     "member",
     "{subject} may miss DNS queries",
     "Check the node's log. Then reduce dns_server.workers, or add memory.",
+    degrades=checks.UDP_WORKERS,
 )
 HTTP_WORKER_FAILING: Final = _define(
     "http_worker_failing",
@@ -254,6 +296,7 @@ HTTP_WORKER_FAILING: Final = _define(
     "member",
     "{subject} may drop HTTP requests",
     "Search the node's log for `put_worker`. Then reduce http_workers, or add memory.",
+    degrades=checks.FRONT_END,
 )
 INTERNAL_ERRORS: Final = _define(
     "internal_errors",
@@ -261,6 +304,7 @@ INTERNAL_ERRORS: Final = _define(
     "member",
     "{subject} has had repeated internal errors",
     "Report a bug, with the tracebacks in the log and the output of `aspen version`.",
+    degrades=checks.INTERNAL_ERRORS,
 )
 CLOCK_SKEWED: Final = _define(
     "clock_skewed",
@@ -268,6 +312,7 @@ CLOCK_SKEWED: Final = _define(
     "member",
     "The clock of {subject} is wrong",
     "Enable NTP on all nodes (`timedatectl set-ntp true`).",
+    degrades=checks.CLOCK,
 )
 CLOCK_UNCONFIRMED: Final = _define(
     "clock_unconfirmed",
@@ -276,6 +321,7 @@ CLOCK_UNCONFIRMED: Final = _define(
     "The clock of {subject} started in the past",
     "Enable NTP (`timedatectl set-ntp true`), or set the clock. If it is right, and was ahead before, run "
     "`aspen cluster confirm-clock` on that node.",
+    degrades=checks.CLOCK,
 )
 CLOCKS_DISAGREE: Final = _define(
     "clocks_disagree",
@@ -283,6 +329,7 @@ CLOCKS_DISAGREE: Final = _define(
     "cluster",
     "The cluster's time is unreliable",
     "Enable NTP on all nodes (`timedatectl set-ntp true`), and see docs/how-to/troubleshoot.md.",
+    degrades=checks.CLOCK,
 )
 
 # What the members depend on
@@ -294,6 +341,7 @@ CERTIFICATE_EXPIRED: Final = _define(
     "Clients reject the TLS certificate of {members}",
     "Renew the certificate. If `aspen setup` created it, run that again. With ACME, search the leader's log "
     "for `acme_order_failed`.",
+    fails=checks.CERTIFICATE,
 )
 CERTIFICATE_EXPIRING: Final = _define(
     "certificate_expiring",
@@ -302,6 +350,7 @@ CERTIFICATE_EXPIRING: Final = _define(
     "The TLS certificate of {members} needs renewing",
     "Renew the certificate. If `aspen setup` created it, run that again. With ACME, search the leader's log "
     "for `acme_order_failed`.",
+    degrades=checks.CERTIFICATE,
 )
 CERTIFICATE_PENDING: Final = _define(
     "certificate_pending",
@@ -311,6 +360,7 @@ CERTIFICATE_PENDING: Final = _define(
     "The leader is checking the names in DNS, or ordering the certificate. Ask again in a minute: if "
     "something is in the way, another problem replaces this one.",
     needs_leader=True,
+    degrades=checks.CERTIFICATE,
 )
 ACME_FAILING: Final = _define(
     "acme_failing",
@@ -319,6 +369,7 @@ ACME_FAILING: Final = _define(
     "ACME isn't working as configured on {members}",
     "Check the leader's log for the error, and compare the members' TLS settings. See "
     "docs/how-to/encrypted-dns.md.",
+    degrades=checks.CERTIFICATE,
 )
 DELEGATION_MISSING: Final = _define(
     "delegation_missing",
@@ -349,6 +400,7 @@ RESOLVERS_DOWN: Final = _define(
     "cluster",
     "No resolver works for {members}, so forwarded queries fail",
     "Check the resolvers and the firewall. See docs/how-to/forwarding.md.",
+    degrades=checks.RESOLVERS,
 )
 RESOLVER_FAILING: Final = _define(
     "resolver_failing",
@@ -356,6 +408,7 @@ RESOLVER_FAILING: Final = _define(
     "cluster",
     "A resolver is failing for {members}",
     "Check the resolver and the firewall. See docs/how-to/forwarding.md.",
+    degrades=checks.RESOLVERS,
 )
 FORWARD_RULE_DOWN: Final = _define(
     "forward_rule_down",
@@ -364,6 +417,7 @@ FORWARD_RULE_DOWN: Final = _define(
     "{subject} has no working server on {members}",
     "Check that the servers answer the members' queries for the rule's domain. `aspen forward list` shows "
     "the rules.",
+    degrades=checks.FORWARD_RULES,
 )
 FORWARD_RULE_FAILING: Final = _define(
     "forward_rule_failing",
@@ -372,6 +426,7 @@ FORWARD_RULE_FAILING: Final = _define(
     "{subject} has a failing server on {members}",
     "Check that the server answers the members' queries for the rule's domain. `aspen forward list` shows "
     "the rules.",
+    degrades=checks.FORWARD_RULES,
 )
 SETTING_UNUSABLE: Final = _define(
     "setting_unusable",
@@ -393,6 +448,7 @@ DHT_UNREACHABLE: Final = _define(
     "cluster",
     "The DHT can't be reached from {members}",
     "Check that the firewall lets IPv4 UDP out, and that the bootstrap nodes are up.",
+    degrades=checks.DHT,
 )
 DHT_SLOW: Final = _define(
     "dht_slow",
@@ -400,6 +456,7 @@ DHT_SLOW: Final = _define(
     "cluster",
     "Packets expire from the DHT before they are republished",
     "Check that the DHT is reachable, or raise dns_server.dht_publish_per_sec.",
+    degrades=checks.DHT,
 )
 
 # The pkarr relay
@@ -454,6 +511,7 @@ ZONE_EXPIRED: Final = _define(
     "zone",
     "{subject} has expired, and its queries get SERVFAIL",
     "Check its primary servers. `aspen zone show {name}` shows why the transfer fails.",
+    degrades=checks.SECONDARY_ZONES,
 )
 ZONE_NOT_TRANSFERRED: Final = _define(
     "zone_not_transferred",
@@ -461,6 +519,7 @@ ZONE_NOT_TRANSFERRED: Final = _define(
     "zone",
     "{subject} has never been transferred, and its queries get SERVFAIL",
     "Check its primary servers. `aspen zone show {name}` shows why the transfer fails.",
+    degrades=checks.SECONDARY_ZONES,
 )
 ZONE_REFRESH_FAILING: Final = _define(
     "zone_refresh_failing",
@@ -469,6 +528,7 @@ ZONE_REFRESH_FAILING: Final = _define(
     "{subject} can't be refreshed from its primary servers",
     "Repair the transfer before the zone expires. `aspen zone show {name}` shows why it fails.",
     needs_leader=True,
+    degrades=checks.SECONDARY_ZONES,
 )
 CATALOG_FAILING: Final = _define(
     "catalog_failing",
@@ -476,6 +536,7 @@ CATALOG_FAILING: Final = _define(
     "zone",
     "{subject} is a catalog that can't be fully applied",
     "`aspen zone show {name}` shows what is wrong with the catalog or its members.",
+    degrades=checks.CATALOGS,
 )
 ALIAS_FAILING: Final = _define(
     "alias_failing",
@@ -484,6 +545,7 @@ ALIAS_FAILING: Final = _define(
     "{subject} has an ALIAS whose addresses may be outdated",
     "`aspen zone check {name}` shows the reason for each name.",
     needs_leader=True,
+    degrades=checks.ALIASES,
 )
 DNSSEC_BOGUS: Final = _define(
     "dnssec_bogus",
@@ -492,6 +554,7 @@ DNSSEC_BOGUS: Final = _define(
     "{subject} is rejected by validators, because its parent has a wrong DS record",
     "Remove that record from the parent or, if the zone is signed, replace it with the one from "
     "`aspen zone ds {name}`. Then run `aspen zone dnssec {name} --check-parent`.",
+    degrades=checks.DNSSEC_CHAIN_OF_TRUST,
 )
 DNSSEC_DS_LOST: Final = _define(
     "dnssec_ds_lost",
@@ -500,6 +563,7 @@ DNSSEC_DS_LOST: Final = _define(
     "{subject} is no longer protected by DNSSEC, because its DS record has vanished",
     "Give its parent the record from `aspen zone ds {name}` again, or stop signing the zone. Then run "
     "`aspen zone dnssec {name} --check-parent`.",
+    degrades=checks.DNSSEC_CHAIN_OF_TRUST,
 )
 DNSSEC_ROLLOVER_STUCK: Final = _define(
     "dnssec_rollover_stuck",
@@ -507,6 +571,7 @@ DNSSEC_ROLLOVER_STUCK: Final = _define(
     "zone",
     "{subject} has a DNSSEC rollover that is stuck",
     "`aspen zone dnssec {name}` shows which server it is waiting for, and how to go on.",
+    degrades=checks.DNSSEC_CHAIN_OF_TRUST,
 )
 DNSSEC_EXPIRED: Final = _define(
     "dnssec_expired",
@@ -514,6 +579,7 @@ DNSSEC_EXPIRED: Final = _define(
     "zone",
     "{subject} has expired DNSSEC signatures",
     "Import the zone again with new signatures.",
+    fails=checks.SIGNATURES,
 )
 DNSSEC_EXPIRING: Final = _define(
     "dnssec_expiring",
@@ -521,6 +587,7 @@ DNSSEC_EXPIRING: Final = _define(
     "zone",
     "{subject} has DNSSEC signatures that expire soon",
     "Import the zone again with new signatures.",
+    degrades=checks.SIGNATURES,
 )
 DNSSEC_KEYS_LOCKED: Final = _define(
     "dnssec_keys_locked",
@@ -529,6 +596,7 @@ DNSSEC_KEYS_LOCKED: Final = _define(
     "DNSSEC keys can't be decrypted on {members}",
     "Set the secret that encrypted the keys as ASPEN_CLUSTER_SECRET_ACCEPTED, and restart the node. See "
     "docs/how-to/rotate-secrets.md.",
+    degrades=checks.SIGNATURES,
 )
 DNSSEC_RENEWAL_FAILING: Final = _define(
     "dnssec_renewal_failing",
@@ -537,6 +605,7 @@ DNSSEC_RENEWAL_FAILING: Final = _define(
     "DNSSEC signatures can't be renewed",
     "Check the leader's log for the reason, before the signatures expire.",
     needs_leader=True,
+    degrades=checks.SIGNATURES,
 )
 
 # Services and failover
@@ -563,6 +632,7 @@ SERVICE_UNDECIDABLE: Final = _define(
     "Give the abstaining voters a route to its addresses, or set check_local. `aspen service list {name}` "
     "shows which abstain.",
     needs_leader=True,
+    degrades=checks.ADDRESS_CHECKS,
 )
 FAILOVER_DELAYED: Final = _define(
     "failover_delayed",
@@ -571,6 +641,7 @@ FAILOVER_DELAYED: Final = _define(
     "{subject} can't take part in failover in time",
     "Check the network between the voters, and their disks.",
     needs_leader=True,
+    degrades=checks.ADDRESS_CHECKS,
 )
 
 # Notifications
@@ -589,6 +660,17 @@ NOTIFIER_MISSING: Final = _define(
     "{subject} can't send notifications",
     "Install Aspen with the extra `notifications` on this member.",
 )
+
+# Circumstances in which a problem keeps its code, but has another effect on the observer's health
+
+NO_LEADER_FOR_LONG: Final = _with_check(NO_LEADER, fails=checks.LEADER)
+NO_QUORUM_OF_DISKS: Final = _with_check(NO_QUORUM, fails=checks.MEMBERS)
+TWO_VOTERS: Final = _with_check(VOTERS_MISSING)
+RECEIVING_FIRST_DATA: Final = _with_check(MEMBER_BEHIND, degrades=checks.MEMBERSHIP)
+OTHER_BEHIND: Final = _with_check(MEMBER_BEHIND, degrades=checks.MEMBERS)
+OTHER_DISK_FULL: Final = _with_check(DISK_FULL, degrades=checks.MEMBERS)
+OTHER_DISK_FAILING: Final = _with_check(DISK_FAILING, degrades=checks.MEMBERS)
+OTHER_DIVERGED: Final = _with_check(MEMBER_DIVERGED, degrades=checks.DATA_INTEGRITY)
 
 EARLIER_STAGES: Final = {
     NO_QUORUM.name: NO_LEADER.name,

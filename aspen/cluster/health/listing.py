@@ -11,7 +11,6 @@ from aspen.cluster.health.merge import Merged, member_labels
 from aspen.cluster.health.report import Observation
 from aspen.operations.problems import ClusterProblem, ProblemList, ProblemMember, ProblemSubject
 
-_NOUNS: Final = {"rule": "forwarding rule"}
 _POSITIONS: Final = {name: position for position, name in enumerate(CODES)}
 
 
@@ -53,10 +52,8 @@ class Survey(NamedTuple):
     def _describe(self, observation: Observation, node_ids: Sequence[int], access: Access) -> ClusterProblem:
         code = observation.code
         subject = ProblemSubject(code.subject_kind, observation.name if access >= Access.NAME else "")
-        summary = code.headline.replace("{members}", self._name_members(node_ids))
-        summary = summary.replace("{subject}", _name_subject(subject))
-        if access is Access.DETAILS and observation.details:
-            summary += f": {observation.details.removesuffix('.')}"
+        details = observation.details if access is Access.DETAILS else ""
+        summary = code.describe(subject.name, self._name_members(node_ids), details)
         return ClusterProblem(
             code=code.name,
             severity=code.severity,
@@ -73,13 +70,6 @@ class Survey(NamedTuple):
         labels = member_labels(self.names)
         *others, last = sorted(labels[node_id] for node_id in node_ids)
         return f"{', '.join(others)} and {last}" if others else last
-
-
-def _name_subject(subject: ProblemSubject) -> str:
-    noun = _NOUNS.get(subject.kind, subject.kind)
-    if not subject.name:
-        return f"A {noun}"
-    return subject.name if subject.kind == "member" else f"The {noun} {subject.name}"
 
 
 def _rank(problem: ClusterProblem) -> tuple[bool, int, str]:

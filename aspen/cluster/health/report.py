@@ -1,18 +1,27 @@
-"""What one member has observed. Members send each other these types, so fields can only be added."""
+"""What one member has observed. Members send each other these types, so fields can only be added.
+
+The fields that default to `UNSET` serve only the observer's own health checks, and are not sent.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from aspen.base import limits
+from aspen.cluster.health.checks import Check, HealthState
 from aspen.operations.problems import Severity
+
+_NOUNS: Final = {"rule": "forwarding rule"}
 
 
 class Code(msgspec.Struct, frozen=True):
-    """A kind of problem. Reports include all of it, so a node can show the codes of a newer member."""
+    """A kind of problem. Reports include its wording, so a node can show the codes of a newer member."""
 
     name: str
     severity: Severity
@@ -23,11 +32,27 @@ class Code(msgspec.Struct, frozen=True):
     """What to do. It may contain `{name}`, the subject's name."""
     needs_leader: bool = False
     """True if the lack of a leader causes this problem, which is then left out."""
+    check: Check | UnsetType = UNSET
+    """The health check that fails on a node that observes the problem, if any does."""
+    status: HealthState | UnsetType = UNSET
+    """The status of that check."""
 
     @property
     def is_local(self) -> bool:
         """True if the problem can affect some members and spare others."""
         return self.subject_kind == "member" or "{members}" in self.headline
+
+    def describe(self, name: str, members: str, details: str) -> str:
+        """Word a problem as a sentence without its period. An empty `name` hides the subject."""
+        noun = _NOUNS.get(self.subject_kind, self.subject_kind)
+        if not name:
+            subject = f"A {noun}"
+        elif self.subject_kind == "member":
+            subject = name
+        else:
+            subject = f"The {noun} {name}"
+        headline = self.headline.replace("{members}", members).replace("{subject}", subject)
+        return f"{headline}: {details.removesuffix('.')}" if details else headline
 
     def remedy_for(self, name: str) -> str:
         return self.remedy.replace("{name}", name or "NAME")
@@ -49,6 +74,11 @@ class Observation(msgspec.Struct, frozen=True):
     """True if permission to read `cluster` isn't enough to learn the name of this zone or service."""
     quotes_zones: bool = False
     """True if the details may name any zone, so that only readers of all zones get them."""
+    apex: bytes | UnsetType = UNSET
+    """The zone that the health check lists. Only those who may know that it exists get the reason."""
+
+    def for_report(self) -> Observation:
+        return replace(self, code=replace(self.code, check=UNSET, status=UNSET), apex=UNSET)
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -76,7 +106,7 @@ class Onsets:
             is_listed = counts[code.name] <= limits.PROBLEMS_PER_CODE
             kept = observation if is_listed else Observation(code, "there are too many to list them all")
             key = (code.name, kept.name, kept.node_id)
-            dated[key] = msgspec.structs.replace(
+            dated[key] = replace(
                 kept,
                 details=kept.details[: limits.PROBLEM_DETAILS_CHARS],
                 since_ms=kept.since_ms or self._since_ms.get(key, now_ms),

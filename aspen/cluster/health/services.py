@@ -37,13 +37,16 @@ class ServiceProblems:
     async def close(self) -> None:
         await self._tasks.stop()
 
-    async def observe(self) -> list[Observation]:
-        """If reading the registry takes long, return the previous result and continue in the background."""
+    async def catch_up(self) -> None:
+        """If reading the registry takes long, return early and continue in the background."""
         revision = self._reader.revision()
         if revision != self._revision:
             if self._refreshing is None or self._refreshing.done():
                 self._refreshing = self._tasks.start(self._try_refresh(revision))
             await asyncio.wait([self._refreshing], timeout=limits.PROBLEMS_REFRESH_WAIT_MS / 1_000)
+
+    def observe(self) -> list[Observation]:
+        """Return the problems as of the last `catch_up`."""
         return [self._by_service[service] for service in sorted(self._by_service)]
 
     async def _try_refresh(self, revision: int) -> None:

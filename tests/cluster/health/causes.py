@@ -44,11 +44,10 @@ def _reading(check, *readings, on=(3,)):
 
     @contextmanager
     def cause(scene):
-        result = check(*readings)
-        results = [result] if isinstance(result, health.Check) else list(result)
+        results = list(check(*readings))
         with ExitStack() as stack:
             for node_id in on:
-                stack.enter_context(patch.object(scene.nodes[node_id].problems, "checks", lambda: results))
+                stack.enter_context(patch.object(scene.nodes[node_id].problems, "observe", lambda: results))
             yield
 
     return cause
@@ -77,7 +76,7 @@ def _damaged_store(scene, has_witness=False):
     store = Fake(path=scene.victim.store.path, integrity=Fake(damage=Damage("data.mdb is damaged")))
     damage = ReplicaDamage(store)
     damage.has_witness = has_witness
-    return _reading(Replication.checks, Fake(damage=damage, divergence=None, _level_check=tuple))(scene)
+    return _reading(Replication.observe, Fake(damage=damage, divergence=None, _check_level=tuple))(scene)
 
 
 @contextmanager
@@ -113,8 +112,9 @@ def _without_certificate(*failures):
         node=Fake(now_s=time.time),
         _missing_certificate=lambda: ["the certificate is self-signed"],
         _order_failures=lambda: failures,
+        _setup_problems=list,
     )
-    return _reading(acme.Acme.checks, part)
+    return _reading(acme.Acme.observe, part)
 
 
 def _acme_of(scene):
@@ -141,11 +141,11 @@ def _secondary(expired, is_new=False):
 
 def _voting(undecidable, problem):
     part = Fake(_count_undecidable=lambda: {"web": undecidable}, _describe_voting_problem=lambda: problem)
-    return _reading(checks.NodeChecks.checks, part)
+    return _reading(checks.NodeChecks.observe, part)
 
 
 def _front_end_failure():
-    return front_end.FrontEnd.checks(Fake(_workers=Fake(count=1, failed_at_s=time.monotonic())))
+    return front_end.FrontEnd.observe(Fake(_workers=Fake(count=1, failed_at_s=time.monotonic())))
 
 
 @contextmanager
@@ -162,7 +162,7 @@ def _alias(scene):
     with _commands("zone create example.test --ns ns.example.net.", "zone delete example.test", scene):
         wait_until(lambda: scene.victim.zones.has(APEX), "the victim has the zone")
         failures = AliasFailures(1, (AliasFailure("www.example.test.", "cdn.example.net.", 1, "SERVFAIL"),))
-        with _reading(aliases._check_aliases, failures, scene.victim.zones)(scene):
+        with _reading(aliases.check_aliases, failures, scene.victim.zones)(scene):
             yield
 
 
@@ -186,7 +186,7 @@ def _dead_rule(scene):
     def fails():
         host, port = scene.victim.dns.address
         dns.query.tcp(dns.message.make_query("dc.corp.test", "A"), host, port=port, timeout=30)
-        return scene.victim.dns._upstream.check_rules().problems
+        return list(scene.victim.dns._upstream.check_rules())
 
     with _commands("forward set corp.test --to 127.0.0.1:29", "forward delete corp.test", scene):
         wait_until(lambda: scene.victim.dns._upstream._rule_names(), "the victim has the rule")
@@ -267,10 +267,10 @@ _OVERDUE = OverdueWork({"signing": 1}, (OverdueItem("signing", "example.test.", 
 
 CAUSES = {
     "no_quorum": lambda scene: scene.without(2, 3),
-    "no_leader": _reading(health.check_leader, _LEADERLESS, on=(1, 2, 3)),
+    "no_leader": _reading(health.check_membership, _LEADERLESS, on=(1, 2, 3)),
     "member_unreachable": lambda scene: scene.without(3),
     "member_link_down": _reading(status.check_members, status.Reachability(unreachable=(2,))),
-    "address_lost": _reading(Connectivity.checks, Fake(_lost_hosts={"192.0.2.3"})),
+    "address_lost": _reading(Connectivity.observe, Fake(_lost_hosts={"192.0.2.3"}, sole_relay=lambda: None)),
     "relay_on_voter": lambda scene: patch.object(
         scene.victim.connectivity, "sole_relay", lambda: SoleRelay(1, frozenset({2}))
     ),

@@ -4,10 +4,12 @@ import re
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 
 from aspen.base import limits
 from aspen.cluster.health import codes
 from aspen.cluster.health.backups import stopped_backups
+from aspen.cluster.health.endpoints import PUBLIC, group_by_check
 from aspen.cluster.health.listing import Survey
 from aspen.cluster.health.merge import member_labels, merge
 from aspen.cluster.health.report import Observation, Onsets, Report
@@ -98,3 +100,20 @@ def test_one_entry_stands_for_the_problems_beyond_the_limit():
 def test_backups_have_stopped_after_twice_their_interval(days, today, has_stopped):
     times_ms = [int(day * DAY_MS) for day in days]
     assert any(stopped_backups({1: times_ms[::2], 2: times_ms[1::2]}, today * DAY_MS)) == has_stopped
+
+
+def test_report_has_the_bytes_of_0_5_0():
+    seen = Observation(codes.ZONE_EXPIRED, name="a", apex=b"\1a\0")
+    code = {"name": "zone_expired", "severity": "critical", "subject_kind": "zone"}
+    code |= {"headline": seen.code.headline, "remedy": seen.code.remedy, "needs_leader": False}
+    fields = {"code": code, "details": "", "name": "a", "node_id": 0, "since_ms": 0}
+    fields |= {"is_name_private": False, "quotes_zones": False}
+    expected = {"observations": [fields], "is_current": True, "backups_ms": []}
+    assert msgpack.encode(Report((seen.for_report(),))) == msgpack.encode(expected)
+
+
+def test_public_check_does_not_name_its_subject():
+    seen = Observation(codes.SERVICE_UNDECIDABLE, "too few voters", "secret-service")
+    [check] = group_by_check([seen], (), str)
+    assert check.resource is PUBLIC
+    assert check.reason == "a service may not fail over: too few voters (see `aspen service list`)"

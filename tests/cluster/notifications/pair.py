@@ -15,7 +15,7 @@ class Observed(Part):
     is_failing = False
     _polls = 0
 
-    async def other_problems(self):
+    def observe(self):
         self._polls += 1
         return [Observation(codes.SERVICE_DOWN, name="web")] if self.is_failing else []
 
@@ -36,5 +36,5 @@ async def running_pair(folder):
             await first.control.change_membership([1, 2])
             await settled(first, second)
             observed = Observed(first)
-            first.parts.started.append(observed)
+            first.parts.all.append(observed)
             yield first, second, observed

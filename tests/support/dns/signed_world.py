@@ -220,8 +220,7 @@ class SignedWorld(OneMember):
 
     def problems(self) -> list[str]:
         """Return the codes of the problems that the health check `dnssec_chain_of_trust` reports."""
-        check = check_chains(self.chains(), self._security.chains.warnings)
-        return [problem.code.name for problem in check.problems]
+        return [problem.code.name for problem in check_chains(self.chains(), self._security.chains.warnings)]
 
     def overdue(self) -> dict[tuple[str, str], str]:
         """Return the reasons for overdue work, by task and zone."""

@@ -11,6 +11,8 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from aspen.base import limits
+from aspen.cluster.health.checks import SECONDARY_ZONES
+from aspen.cluster.health.endpoints import group_by_check
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.answer.transfer import plan_transfer, transfer_messages
 from aspen.dns.wire.message import parse_query
@@ -125,7 +127,8 @@ class RefreshingLeader(Leader):
 
     def health_reason(self, later_ms: int = 0) -> str | None:
         """Return the reason why the health check is degraded, if it is."""
-        check = check_secondary_zones(self.zones, self.time_ms + later_ms)
+        problems = check_secondary_zones(self.zones, self.time_ms + later_ms)
+        [check] = group_by_check(problems, [SECONDARY_ZONES], str)
         assert (check.name, check.status.name == "DEGRADED") == ("secondary_zones", bool(check.reason))
         return check.reason
 

@@ -15,7 +15,8 @@ import pytest
 from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.base.tasks import Pace
-from aspen.cluster.health.checks import Check, Health, HealthState
+from aspen.cluster.health.checks import HealthState
+from aspen.cluster.health.endpoints import CheckOutcome, Health
 from aspen.config import HttpsConfig
 from aspen.config.sections import PkarrConfig
 from aspen.http.server import service
@@ -92,7 +93,7 @@ class NodeFactory:
     def fake_health(self, *checks: tuple[str, str, str], **flags: bool) -> None:
         """Fake the health of nodes started after the first call. Each check is (name, status, reason)."""
         self._health = Health(
-            tuple(Check(name, HealthState(s), reason) for name, s, reason in checks), **flags
+            tuple(CheckOutcome(name, HealthState(s), reason) for name, s, reason in checks), **flags
         )
         self._patch.setattr(NodeHealth, "health", lambda _: self._health)
 

@@ -73,8 +73,8 @@ async def until_presented(expected: str, port: int, name: str = "") -> None:
 
 
 async def problems(node) -> dict[str, str]:
-    observations = [each for part in node.parts.all for each in await part.other_problems()]
-    return {each.code.name: each.details for each in observations}
+    observations = [each for part in node.parts.all for each in part.observe()]
+    return {each.code.name: each.details for each in observations if not each.code.check}
 
 
 @pytest.mark.parametrize("http_workers", [0, 1])

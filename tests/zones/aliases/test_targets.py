@@ -250,7 +250,7 @@ async def test_public_health_check_hides_a_variants_alias(alias_node, resolver):
     resolver.rcode = dns.rcode.SERVFAIL
     for at_s in (0, 30, 330):
         await follow_aliases(alias_node, at_s)
-    assert "..internal can't follow" in (await health(alias_node))["reason"]
+    assert "..internal has an ALIAS whose" in (await health(alias_node))["reason"]
     assert "can't follow lb.test. since" in str(await alias_node.get_json(f"{ZONE}..internal/check"))
 
 

@@ -123,7 +123,7 @@ class Site:
 
     def health_says_bogus(self) -> bool:
         return any(
-            check.name == "dnssec_chain_of_trust" and ZONE in check.reason
+            check.name == "dnssec_chain_of_trust" and ZONE.removesuffix(".") in check.reason
             for check in self.node.health.health().checks
         )
 

@@ -199,7 +199,8 @@ async def test_dead_server_degrades_health_until_its_rule_is_deleted(site):
     site.directory.transport.close()
     assert summary(await site.ask("dc.ad.corp.")) == "SERVFAIL RA"
     assert not site.first.queries
-    assert f"ad.corp..internal: {site.directory.address} has not answered" in (await check())["reason"]
+    fault = f"ad.corp..internal has no working server on this node: {site.directory.address} has not answered"
+    assert fault in (await check())["reason"]
     token = (await site.http.send("PUT", "/v1/tokens/monitor", {"read": ["cluster"]})).json["token"]
     assert "corp" not in (await check(Authorization=f"Bearer {token}"))["reason"]
     await site.rules.delete_forward("ad.corp")

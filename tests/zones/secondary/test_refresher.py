@@ -182,10 +182,10 @@ async def test_health_reports_overdue_failing_and_expired_zones(server, member):
     await server.aclose()
     assert await member.polls_after(REFRESH_S)
     await member.wait_for_error("no server answers at")
-    assert member.health_reason().endswith(ZONE)
+    assert "the zone zone.example can't be refreshed" in member.health_reason()
     assert await member.polls_after(EXPIRE_S - REFRESH_S)
     await member.run_until(lambda: member.copy().expired)
-    assert "zone.example. (expired)" in member.health_reason()
+    assert "the zone zone.example has expired" in member.health_reason()
 
 
 async def test_clock_rewind_reschedules_the_refresh(server, member):

@@ -50,7 +50,7 @@ LEAKS = {
         {dns_probes.https_queries: "dc1.secret-acl.lan", dns_probes.quic_queries: "dc1.secret-acl.lan"},
     ),
     "health reports give their reasons to anyone": Leak(
-        {"cluster.health.checks.Check.without_details": lambda check: check},
+        {"cluster.health.endpoints.CheckOutcome.without_details": lambda check: check},
         {http_probes.public_routes: "secret-ad.lan"},
     ),
     "problems are listed for any token": Leak(
