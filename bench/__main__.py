@@ -86,7 +86,7 @@ def main() -> int:
 
 
 def describe_modules() -> str:
-    """Report whether Aspen's compiled modules or their source are in use (see docs/contributing.md)."""
+    """Report whether Aspen's compiled modules or their source are in use (see aspen/README.md)."""
     spec = importlib.util.find_spec("aspen.base.z32")
     return "plain Python" if spec is None or str(spec.origin).endswith(".py") else "compiled modules"
 

@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[[ $EUID -eq 0 ]] || { echo "Private daemons need root. To use your own, see docs/contributing.md."; exit 1; }
+[[ $EUID -eq 0 ]] || { echo "Private daemons need root. To use your own, see tests/README.md."; exit 1; }
 scripts/test-programs.sh mmdebstrap iptables conntrack
 checkout=$PWD
 mkdir -p build/containers

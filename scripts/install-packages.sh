@@ -9,7 +9,10 @@ venv=$1
 shift
 "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' ||
   { echo "$venv has a Python older than 3.15. Run \`make clean\`, and try again." >&2; exit 1; }
-constraints=${CONSTRAINTS:-"$(cd "$(dirname "$0")/.." && pwd)/constraints.txt"}
+checkout=$(cd "$(dirname "$0")/.." && pwd)
+constraints=${CONSTRAINTS:-$checkout/constraints.txt}
+# `make run` and `make test` write nothing outside the checkout, so the caches of pip and uv are inside it.
+export XDG_CACHE_HOME=$checkout/build/cache
 export PIP_CONSTRAINT=$constraints PIP_BUILD_CONSTRAINT=$constraints PIP_DISABLE_PIP_VERSION_CHECK=1
 # Editable installs are not compiled, so skip the build hook and its dependencies.
 export HATCH_BUILD_NO_HOOKS=true

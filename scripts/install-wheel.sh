@@ -5,7 +5,7 @@
 #
 #   install-wheel.sh PYTHON FOLDER    creates a virtual environment in FOLDER
 #
-# The wheel goes to build/wheel, and the compiler's cache to build/compiled.
+# The wheel goes to build/wheel, and the compiler's cache to build/compiled. WHEEL_FILE names a wheel to install instead.
 set -euo pipefail
 
 python=$1
@@ -15,19 +15,22 @@ build=$PWD/build
 unset PIP_CONSTRAINT PIP_BUILD_CONSTRAINT HATCH_BUILD_NO_HOOKS
 export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FOLDER:-$build/compiled}
 
-rm -rf "$folder" "$build/wheel"
+rm -rf "$folder"
 "$python" -m venv "$folder"
-echo "Building the wheel. The first build takes about ten minutes."
-# Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
-# constraints from the first variable, and newer ones from the second.
-PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
-  "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir "$build/wheel" .
-wheel=$(echo "$build"/wheel/*.whl)
+if [[ -z ${WHEEL_FILE:-} ]]; then
+  echo "Building the wheel. The first build takes about ten minutes."
+  rm -rf "$build/wheel"
+  # Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
+  # constraints from the first variable, and newer ones from the second.
+  PIP_CONSTRAINT=$PWD/constraints.txt PIP_BUILD_CONSTRAINT=$PWD/constraints.txt \
+    "$folder/bin/pip" wheel --quiet --no-deps --wheel-dir "$build/wheel" .
+fi
+wheel=${WHEEL_FILE:-$(echo "$build"/wheel/*.whl)}
 "$folder/bin/pip" install --quiet ${PINNED:+--constraint constraints.txt} "$wheel[acme,notifications]"
-"$folder/bin/pip" freeze --all --exclude aspen-dns >"$build/wheel/newest.txt"
-names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' "$build/wheel/newest.txt" | paste -sd '|')
-grep -viE "^($names)==" constraints.txt >"$build/wheel/tools.txt"
-"$folder/bin/pip" install --quiet --no-compile --constraint "$build/wheel/newest.txt" --constraint "$build/wheel/tools.txt" \
+"$folder/bin/pip" freeze --all --exclude aspen-dns >"$folder/newest.txt"
+names=$(sed 's/==.*//; s/[-_.]/[-_.]/g' "$folder/newest.txt" | paste -sd '|')
+grep -viE "^($names)==" constraints.txt >"$folder/tools.txt"
+"$folder/bin/pip" install --quiet --no-compile --constraint "$folder/newest.txt" --constraint "$folder/tools.txt" \
   "$wheel[test]"
 
 # Put the checkout on the path so that tests and benchmarks can import each other. The installed Aspen takes precedence.

@@ -1,4 +1,4 @@
-"""Runs the two halves of the nightly tier, which docs/contributing.md describes. It needs root.
+"""Runs the two halves of the nightly tier, which tests/README.md describes. It needs root.
 
     nightly.py gate [STAGE…]
     nightly.py search [--seed SEED] [STAGE…]
@@ -67,7 +67,7 @@ class Stage:
     """Whether a line that starts with "NOT CHECKED" replaces the exit code as the outcome."""
 
 
-_PRODUCT: Final = ("aspen", "Makefile", "pyproject.toml", "constraints.txt")
+_PRODUCT: Final = ("aspen", "Makefile", "scripts/*.mk", "pyproject.toml", "constraints.txt")
 _WHEEL_SCRIPTS: Final = ("scripts/compiled_modules.py", "scripts/install-wheel.sh")
 _HARNESS: Final = ("tests/conftest.py", "tests/support")
 _SIMULATOR: Final = (*_PRODUCT, "tests/sim", "tests/support/sim")

@@ -21,7 +21,7 @@ done
 ((${#missing[@]})) || exit 0
 
 if [[ $EUID -ne 0 ]] || ! command -v apt-get >/dev/null; then
-  echo "Some tests will be skipped. Run make test as root to install these packages: ${missing[*]}"
+  echo "Some tests will be skipped. Run scripts/test-programs.sh as root to install these packages: ${missing[*]}"
   exit
 fi
 echo "Installing programs that tests use: ${missing[*]}"

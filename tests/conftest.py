@@ -23,7 +23,7 @@ import uvloop
 from hypothesis import HealthCheck, settings
 
 import aspen
-from tests.skips import StrictSkips
+from tests.skips import AvoidableSkips
 from tests.support import REPOSITORY
 from tests.support.network_namespace import leave_machine_network
 from tests.support.programs import SERVER_FOLDERS
@@ -83,8 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
     run_folder = tempfile.TemporaryDirectory(prefix="aspen-tests-")
     config.add_cleanup(run_folder.cleanup)
     os.environ[RUN_FOLDER_VARIABLE] = run_folder.name
-    if config.option.strict_skips:
-        config.pluginmanager.register(StrictSkips())
+    config.pluginmanager.register(AvoidableSkips(is_strict=config.option.strict_skips))
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:

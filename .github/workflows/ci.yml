@@ -1,4 +1,4 @@
-# Each job prepares a Debian 12 container, and runs one command that also works in a checkout (docs/contributing.md).
+# Each job prepares a Debian 12 container, and runs one command that also works in a checkout (tests/README.md).
 # All of them need the full history: the version counts the commits, and the tests run earlier releases.
 name: CI
 
@@ -19,49 +19,72 @@ env:
   LANG: C.UTF-8
 
 jobs:
-  test:
+  uncompiled:
+    name: ${{ matrix.job }}
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [lint, source]
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    container:
+    timeout-minutes: 90
+    container: &container
       # This is Debian 12 with git, and with the cargo that builds iroh for the nightly tier.
       image: rust:1-bookworm
       # The tests run as root, and create namespaces and loop devices. Their overlays need a /tmp that isn't one.
       options: --privileged --init --volume /tmp --volume /lib/modules:/lib/modules:ro
-    env:
-      NIGHTLY: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
-      - name: Prepare the container
-        run: |
-          apt-get update
-          apt-get install --yes --no-install-recommends kmod
-          modprobe br_netfilter
-          git config --system --add safe.directory '*'
-      - uses: actions/checkout@v5
+      - &clone
+        uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/prepare
+      - run: .ci/run ${{ matrix.job }}
+
+  compile:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: *container
+    steps:
+      - *clone
+      - uses: ./.github/actions/prepare
+      - run: make wheel
+      - uses: actions/upload-artifact@v5
         with:
-          init-shell: none
-      # Services in the tests run this Python, so it must be outside the home directories.
-      - name: Install Python
-        run: |
-          deploy/install-python.sh /opt/python
-          ln -s /opt/python/bin/python3.15 /usr/local/bin
-      # The fault tests compile C23 with `cc`, and Debian's GCC is too old for that.
-      - name: Install GCC
-        run: |
-          micromamba create --quiet --yes --prefix /opt/gcc --override-channels --channel conda-forge gcc=16
-          ln -s /opt/gcc/bin/gcc /usr/local/bin/cc
-      - uses: actions/setup-node@v5
+          name: wheel
+          path: build/wheel/*.whl
+          if-no-files-found: error
+
+  installed:
+    name: ${{ matrix.job }}
+    needs: compile
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [wheel, system]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container: *container
+    steps:
+      - *clone
+      - uses: ./.github/actions/prepare
+      - uses: actions/download-artifact@v5
         with:
-          node-version: 26
-          package-manager-cache: false
-      - if: env.NIGHTLY != 'true'
-        run: .ci/run
-      - if: env.NIGHTLY == 'true'
-        run: make test-nightly
-      - if: always() && env.NIGHTLY == 'true'
+          name: wheel
+          path: build/wheel
+      - run: make wheel WHEEL_FILE="$(echo build/wheel/*.whl)"
+      - run: .ci/run ${{ matrix.job }}
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container: *container
+    steps:
+      - *clone
+      - uses: ./.github/actions/prepare
+      - run: make test-nightly
+      - if: always()
         uses: actions/upload-artifact@v5
         with:
           name: nightly-logs
@@ -72,7 +95,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [uncompiled, installed]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container: debian:12
@@ -85,10 +108,7 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends build-essential ca-certificates debhelper docker.io git patchelf
           git config --system --add safe.directory '*'
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-          persist-credentials: false
+      - *clone
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -30,6 +30,8 @@ from tests.support.http.node_helpers import set_keys
 from tests.support.state.zone_helpers import load_zone
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 BYTES_PER_S = 4_000
 HEAD_RECORDS = 5
 

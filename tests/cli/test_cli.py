@@ -22,6 +22,8 @@ from aspen.identity import Identity
 from aspen.pkarr.core.packet import SignedPacket
 from tests.support.cli.runner import aspen
 
+pytestmark = pytest.mark.thorough
+
 KEY = Identity.from_seed(b"\3" * 32).z32
 INVALID_UTF8 = "a\udcffb"
 """A command-line argument that contains the byte 255, as Python decodes it."""

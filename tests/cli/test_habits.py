@@ -19,6 +19,8 @@ from aspen.errors import ConfigError
 from tests.support.cli.runner import Exit, aspen
 from tests.support.real_node import node_in_thread, url_of
 
+pytestmark = pytest.mark.thorough
+
 ROOT = typer.main.get_command(app)
 
 

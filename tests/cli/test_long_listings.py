@@ -13,6 +13,8 @@ from aspen.client import NodeClient
 from aspen.client.plain import BlockingNodeClient
 from tests.support.cli.runner import Exit, aspen
 
+pytestmark = pytest.mark.thorough
+
 NO_LEADER = (503, {"error": "no_leader", "reason": "no leader is known"})
 LISTS = (("kv", "scan", "--all"), ("zone", "list"), ("record", "list", "a.test"))
 

@@ -12,6 +12,8 @@ from aspen.node.api.zones import RecordChange, ZoneClient
 from tests.support.cli.runner import aspen
 from tests.support.real_node import node_in_thread, set_limit, url_of
 
+pytestmark = pytest.mark.thorough
+
 VARIANT = "example.com..internal"
 NS = "--ns ns.example.net."
 SOA = "@ 300 SOA ns.example.net. hostmaster 1 7200 900 1209600 300\n@ 3600 NS ns.example.net.\n"

@@ -11,6 +11,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.nat_relay.peers import RelayPeer
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize(
     ("cookie", "arguments", "says"),

@@ -12,6 +12,8 @@ from tests.support.cli.runner import Exit, aspen, on_terminal
 from tests.support.real_node import node_in_thread, url_of
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 FIRST = "127.0.43.1"
 SECOND = "127.0.43.2"
 BACKUP = "127.0.43.9"

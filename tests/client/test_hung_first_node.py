@@ -19,7 +19,7 @@ from aspen.client import Client, NodeZones
 from aspen.identity import Identity
 from tests.support.cli.runner import aspen
 
-pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("empty_folder_and_environment")]
 
 KEY = Identity.from_seed(bytes(32)).z32
 PROBE = "GET /healthz HTTP/1.1"

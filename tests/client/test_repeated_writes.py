@@ -23,6 +23,8 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import environment_without_aspen
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 ZONE_FILE = b"$TTL 300\n@ SOA ns1 h 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 SET = "record set www.a.test A 192.0.2.10"
 CHANGE = {"op": "set", "name": "www", "type": "A", "data": ["192.0.2.10"]}

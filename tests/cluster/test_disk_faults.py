@@ -11,6 +11,8 @@ from tests.support.discovery.whole_nodes import voters
 from tests.support.real_node import COOKIE, settled, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 
 async def three_voters(nodes, **settings) -> list:
     """Start three voters and return them, the leader first."""

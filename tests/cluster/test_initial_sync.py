@@ -17,6 +17,8 @@ from aspen.state.kv.commands import KvSet
 from tests.support.real_node import COOKIE, HOST, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 KEY = Identity.from_seed(bytes(32)).z32
 NAME = f"{KEY}.aspen.test."
 DNS = {"origins": ["aspen.test"], "workers": 0}

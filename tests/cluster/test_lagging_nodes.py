@@ -12,6 +12,8 @@ from tests.support.node_handle import NodeHandle
 from tests.support.real_node import COOKIE, settled
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 OLD = "192.0.2.1"
 NEW = "192.0.2.2"
 SETTINGS = {"dns": {"workers": 0}}

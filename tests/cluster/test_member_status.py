@@ -11,6 +11,8 @@ from tests.support.net.peers import soon
 from tests.support.real_node import settled, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 LOSSES = [
     (2, "2 more failures can be tolerated", ""),
     (1, "1 more failure can be tolerated", "node 5 (db-5) is unreachable: 4 of 5 voters are reachable"),

@@ -3,6 +3,7 @@
 Slow targets get a smaller workload through their variables. `.ci/run` runs the whole `make test`.
 """
 
+import re
 import shutil
 import sys
 
@@ -36,7 +37,7 @@ def checkout(tmp_path_factory):
         ignored = shutil.ignore_patterns(".*", "build", "dist", "node_modules")
         shutil.copytree(ROOT, machine.home, ignore=ignored, dirs_exist_ok=True)
         machine.run(f"mkdir .venv && ln -s {sys.prefix}/{{bin,lib,pyvenv.cfg}} .venv")
-        machine.run("touch .venv/{.installed,.installed-test,.test-programs}")
+        machine.run("touch .venv/{.installed,.installed-test}")
         machine.run("mkdir -p build/released-libraries && touch build/released-libraries/.installed")
         yield machine
 
@@ -52,6 +53,17 @@ def run_target(checkout: Machine, command: str) -> str:
         variables for prefix, variables in REDUCED_WORKLOADS.items() if command.startswith(prefix)
     ]
     return checkout.run(command, **variables)
+
+
+def test_make_alone_lists_the_main_targets(checkout):
+    targets = re.findall(r"^make (\S+)", checkout.run("make"), re.MULTILINE)
+    assert targets == ["run", "test", "lint", "fmt", "docs", "bench", "install", "ci"]
+    checkout.run(f"make --dry-run {' '.join(targets)}")
+
+
+def test_only_test_setup_installs_debian_packages(checkout):
+    assert "test-programs.sh" not in checkout.run("make --dry-run --always-make run test lint")
+    assert "test-programs.sh" in checkout.run("make --dry-run test-setup")
 
 
 def test_one_node_from_a_checkout(request, checkout):

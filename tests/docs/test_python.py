@@ -11,7 +11,7 @@ from aspen.config import ClusterBootstrapConfig, IrohConfig
 from aspen.node import bootstrap_node
 from tests.support.cli.documented import blocks_for
 
-pytestmark = pytest.mark.usefixtures("empty_folder_and_environment")
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("empty_folder_and_environment")]
 
 
 async def test_examples_print_the_documented_output(request, tmp_path):

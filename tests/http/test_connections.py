@@ -19,7 +19,7 @@ from tests.support.http.node_helpers import set_keys
 from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
 HEALTH = get("/healthz")

@@ -14,7 +14,7 @@ from tests.support.state.signed_packets import ALICE, MESSAGE, PACKET, PATH, PAY
 from tests.support.tiers import scaled, seeded
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 SEED = seeded(20_261_121)
 WORKERS = 20

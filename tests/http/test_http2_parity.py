@@ -29,7 +29,7 @@ from tests.support.http.http_fakes import Connection
 from tests.support.state.signed_packets import ALICE, BOB, PATH, PAYLOAD, later
 from tests.support.tiers import scaled, seeded
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 REQUESTS = scaled(250, nightly=1_000)
 SEED = seeded(9113)

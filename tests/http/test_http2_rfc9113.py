@@ -49,7 +49,7 @@ from tests.support.state.signed_packets import PATH, PAYLOAD
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 LARGE = bytes(range(256)) * 2_000
 METHOD, SCHEME, AUTHORITY, TARGET = HEALTH = pseudo_headers("/healthz")

@@ -10,7 +10,7 @@ from tests.support.dns.split_zone import add_split_zone
 from tests.support.http.http_fakes import Client
 from tests.support.node_handle import NodeHandle, quiet_node
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ZONE = "/v1/zones/example.com"
 VARIANT = f"{ZONE}..internal"

@@ -15,7 +15,7 @@ from tests.support.state.signed_packets import BOB, PATH, PAYLOAD, edited, later
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 RESET_ON_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 

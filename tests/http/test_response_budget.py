@@ -16,7 +16,7 @@ from tests.support.http.http_fakes import Connection, get
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 MIB = 1_048_576
 LARGE = "/v1/kv/large"

@@ -15,6 +15,8 @@ from tests.support.dns.dns_servers import lines, query_for
 from tests.support.dns.signed_world import FILE_HEAD
 from tests.support.tiers import scaled, seeds
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(autouse=True)
 def _index_variants_early(monkeypatch):

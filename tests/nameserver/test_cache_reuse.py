@@ -34,6 +34,8 @@ from tests.support.dns.dns_zones import zone_from_text
 from tests.support.dns.packets import KEY, OTHER_Z32
 from tests.support.dns.signed_world import FILE_HEAD
 
+pytestmark = pytest.mark.thorough
+
 RECORDS = """
 @ 300 MX 10 Mail
 @ 300 HTTPS 1 . alpn=h2

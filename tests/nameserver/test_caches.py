@@ -35,7 +35,7 @@ from tests.support.state.one_member import OneMember
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 
 def key(number):

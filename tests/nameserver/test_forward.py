@@ -21,7 +21,7 @@ from tests.support.dns.transports import StreamListener
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 NOTIFY = query_for("zone.example.", "SOA", flags=4 << 11)
 UPDATE = dns.update.UpdateMessage("zone.example.")

@@ -56,7 +56,7 @@ from tests.support.e2e.ports import free_port
 from tests.support.real_node import COOKIE, config_of, set_limit, url_of
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 PUBLIC = "NOERROR RA 198.51.100.1"
 

@@ -18,7 +18,7 @@ from tests.support.dns.encrypted import SECONDS
 from tests.support.dns.loopback import exchange, in_process
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 QUERY = query_for()
 OF_A_WHOLE_NODE = "aspen.node aspen.http aspen.raft aspen.peers"

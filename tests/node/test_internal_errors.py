@@ -16,6 +16,8 @@ from tests.support.e2e.cluster import HOST, NodeProcess, https_settings, wait_se
 from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually, wait_until
 
+pytestmark = pytest.mark.thorough
+
 BROKEN_LISTING = "aspen.http.server.response_budget.ResponseBudget.try_acquire"
 BREAK_WORKERS = """
 import ssl

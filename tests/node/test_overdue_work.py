@@ -21,7 +21,7 @@ from tests.support.overdue import (
 from tests.support.real_node import COOKIE, config_of, real_node, set_limit, settled
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 BROKEN = "broken.example."
 FINE = "fine.example."

@@ -4,6 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from aspen.base.systemd import SOCKET_NAMES
 from aspen.config.sources import load_config
 from aspen.identity import Identity
@@ -11,6 +13,8 @@ from tests.support.cli.documented import ROOT
 from tests.support.cli.runner import Exit
 from tests.support.packaging.booted import SYSTEM_PYTHON, make
 from tests.support.programs import program
+
+pytestmark = pytest.mark.thorough
 
 SYSTEMD = ROOT / "deploy" / "systemd"
 UNITS = {path.name: path.read_text() for path in SYSTEMD.iterdir() if path.suffix in (".service", ".socket")}

@@ -13,7 +13,7 @@ from tests.support.programs import needs
 STUBS = {
     "python": "exit $TOO_OLD",
     "pip": '[ $1 != config ] || exec echo "$SETTINGS"\necho "pip $*"\ncase $* in *" uv") exit $NO_UV;; esac',
-    "uv": 'echo "uv $*"\nenv | grep -E "^(PIP_CONSTRAINT|SSL_CERT_FILE|UV_.*)=" | sort\nexit $FAILS',
+    "uv": 'echo "uv $*"\nenv | grep -E "^(PIP_CONSTRAINT|SSL_CERT_FILE|UV_.*|XDG_.*)=" | sort\nexit $FAILS',
     "apt-get": 'echo "apt-get $*" >>"$(dirname "$0")/asked"\nexit $FAILS',
     "dpkg-query": 'for one; do case $one in --*|jq|nsd) ;; *) echo "installed $one";; esac; done\nexit 1',
     "install": "",  # would write /usr/sbin/policy-rc.d
@@ -50,7 +50,8 @@ def test_uv_gets_the_pip_settings(run, tmp_path):
     assert first == "pip install --quiet --only-binary :all: uv"
     assert second == f"uv pip install --quiet --python {tmp_path}/bin/python --editable ."
     pins = {f"{name}_CONSTRAINT={ROOT}/constraints.txt" for name in ("PIP", "UV", "UV_BUILD")}
-    assert set(variables) == {*pins, "SSL_CERT_FILE=/etc/ssl/own.crt", "UV_FIND_LINKS=/one,/two"}
+    cache = f"XDG_CACHE_HOME={ROOT}/build/cache"
+    assert set(variables) == {*pins, cache, "SSL_CERT_FILE=/etc/ssl/own.crt", "UV_FIND_LINKS=/one,/two"}
 
 
 def test_pip_is_the_fallback_for_custom_indexes_and_uv_failures(run):
@@ -80,6 +81,10 @@ def test_wheel_is_built_with_pinned_tools_and_runs_with_the_newest_libraries(tmp
     result = subprocess.run([script, python, tmp_path / "venv"], capture_output=True, text=True)
     pins = tmp_path / "constraints.txt"
     assert result.stdout.splitlines()[1:] == [f"wheel {pins} {pins}", "install"]
+
+    environment = os.environ | {"WHEEL_FILE": "built.whl"}
+    result = subprocess.run([script, python, tmp_path / "venv"], env=environment, capture_output=True)
+    assert result.stdout == b"install\n"
 
 
 def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_path):

@@ -11,6 +11,8 @@ from tests.support.cli.documented import BIN, ROOT
 from tests.support.packaging.booted import make
 from tests.support.programs import program
 
+pytestmark = pytest.mark.thorough
+
 ZSH_SESSION = r"""
 zmodload zsh/zpty
 zpty shell zsh --no-rcs --interactive

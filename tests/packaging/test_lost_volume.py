@@ -16,6 +16,8 @@ from tests.support.packaging.containers import by_kind_and_name
 from tests.support.real_node import COOKIE, HOST, settled
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 OBJECTS = by_kind_and_name((REPOSITORY / "deploy/kubernetes/aspen.yaml").read_text())
 (CONTAINER,) = OBJECTS["StatefulSet", "aspen"]["spec"]["template"]["spec"]["containers"]
 PROBE = CONTAINER["readinessProbe"]["httpGet"]["path"]

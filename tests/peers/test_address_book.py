@@ -14,6 +14,8 @@ from tests.support.net.peers import visitor
 from tests.support.real_node import COOKIE, set_limit, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 PEER, *OTHERS = (Identity.from_seed(bytes([number]) * 32) for number in range(6))
 
 

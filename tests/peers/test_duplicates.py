@@ -2,6 +2,7 @@
 
 import shutil
 
+import pytest
 from structlog.testing import capture_logs
 
 from aspen.errors import DuplicateNodeError
@@ -9,6 +10,8 @@ from aspen.state.kv.commands import KvSet
 from tests.support.net.peers import soon
 from tests.support.real_node import COOKIE
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.thorough
 
 
 async def leader_and_learner(nodes):

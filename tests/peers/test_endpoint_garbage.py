@@ -17,7 +17,7 @@ from tests.support.net.peers import soon
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 VERSION = 1
 

@@ -18,7 +18,7 @@ from aspen.peers.link import NET_DIAL_BACKLOG_BYTES, NET_UNREACHABLE_REPORT_INTE
 from tests.support.net.peers import InMemoryRelay
 from tests.support.tiers import seeds
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 RELAYS = ["wss://a/relay", "wss://b/relay"]
 

@@ -78,7 +78,7 @@ def test_command_type_has_a_digest_of_its_release(kind):
     tags = {
         tag for each in GOLDEN.values() if each.release == release for tag in each.digests.tags.split(",")
     }
-    assert str(tag_of(kind)) in tags, "Add a golden log in which it succeeds: see docs/contributing.md."
+    assert str(tag_of(kind)) in tags, "Add a golden log in which it succeeds: see aspen/README.md."
 
 
 def test_at_most_one_level_is_unreleased():

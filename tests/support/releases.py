@@ -51,7 +51,7 @@ RELEASES = [
     Release("f188eb4607c6667990ab016f64a73ac66d4acfab", "0.4.0", level=9, schema=4),
     Release("2bdb323e95f6de72be88bc61410de7c19d53a626", "0.5.0", level=10, schema=4),
 ]
-"""Oldest first. See "Make a release" in docs/contributing.md."""
+"""Oldest first. See "Make a release" in scripts/README.md."""
 FIRST_RELEASE = RELEASES[0]
 PREVIOUS_RELEASE = RELEASES[-1]
 """The only release whose members and clients must work with the current code."""

@@ -33,6 +33,8 @@ from tests.zones.interruptions.site import (
     serve_any_zone,
 )
 
+pytestmark = pytest.mark.thorough
+
 KEY = {"Idempotency_Key": "the request"}
 
 

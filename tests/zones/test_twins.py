@@ -11,7 +11,7 @@ from tests.zones.twins.comparison import differences, twins
 from tests.zones.twins.dns_probes import chain_walk, nsec3_hash
 from tests.zones.twins.leaks import LEAKS
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 
 @pytest.fixture(autouse=True)

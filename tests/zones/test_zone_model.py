@@ -22,7 +22,7 @@ from tests.zones.zone_model.access import FROM_RESOLVER, FROM_RULE, PROBED_NAME
 from tests.zones.zone_model.resolution_walk import ResolutionWalk
 from tests.zones.zone_model.walk import Walk
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ZONE = "example.com"
 VARIANT = "example.com..internal"

@@ -1,7 +1,7 @@
 """The DNS settings of a node.
 
 They are in a separate module because mypyc can't compile subclasses of `msgspec.Struct` (see
-docs/contributing.md).
+aspen/README.md).
 """
 
 from __future__ import annotations

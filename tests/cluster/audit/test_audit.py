@@ -11,7 +11,7 @@ from aspen.api import AuditClient, ZoneClient
 from aspen.client import NodeClient
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ZONE = "/v1/zones/example.com"
 POWERDNS = "/api/v1/servers/localhost"

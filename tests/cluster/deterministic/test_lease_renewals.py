@@ -11,6 +11,8 @@ from aspen.errors import KeyValueStoreError
 from aspen.kv.lease_keeper import LEASE_REQUEST_MS
 from tests.support.tiers import seeds
 
+pytestmark = pytest.mark.thorough
+
 TTL_MS = 3_000
 LATE_MS = 1_000
 DAY_MS = 86_400_000

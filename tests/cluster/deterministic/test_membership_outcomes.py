@@ -9,6 +9,8 @@ import random
 from collections.abc import Awaitable
 from typing import Any
 
+import pytest
+
 from aspen.api import KvClient, WriteCommand
 from aspen.deterministic import DeterministicCluster, DeterministicMember
 from aspen.errors import ControlPlaneError, KeyValueStoreError, NoLeader, OutcomeUnknown
@@ -17,6 +19,8 @@ from aspen.raft.core.admission import AddLearner
 from aspen.raft.core.ports import MARKER, ApplyJob, WriteJob
 from aspen.state.store.environment import STATE_TABLES
 from tests.support.tiers import seeds
+
+pytestmark = pytest.mark.thorough
 
 DONE = "done"
 REFUSED = "refused"

@@ -27,6 +27,8 @@ from aspen.nameserver.query_sampler import Thinner
 from tests.support.real_node import set_limit
 from tests.support.tiers import scaled
 
+pytestmark = pytest.mark.thorough
+
 START = 1_800_000_000
 """This is the start of an hour."""
 CORP = Scope("corp.")

@@ -9,6 +9,8 @@ from aspen.api import AddLearnerRequest, ChangeMembershipRequest, ClusterNode, K
 from aspen.errors import ControlPlaneError, KeyValueStoreError
 from aspen.identity import Identity
 
+pytestmark = pytest.mark.thorough
+
 WRITE = api.WriteCommand.Set("k", "v")
 NOWHERE = "127.0.0.1:1"
 STRANGER = Identity.generate().z32

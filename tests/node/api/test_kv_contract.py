@@ -9,6 +9,8 @@ from aspen.api import WriteCommand as Write
 from aspen.base.limits import KV_BATCH_KEYS, KV_KEY_BYTES, KV_SCAN_MAX, KV_VALUE_BYTES, LEASE_TTL_MIN_MS
 from aspen.errors import KeyValueStoreError as Error
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def kv(new_cluster):

@@ -8,6 +8,8 @@ from aspen.base.limits import GOSSIP_ANNOUNCE_MS, GOSSIP_PEERS, RAFT_MEMBERS
 from aspen.peers.discovery.core.gossip import GOSSIP_OFFER_MS
 from tests.support.discovery.gossip_world import GossipSimulation
 
+pytestmark = pytest.mark.thorough
+
 SECOND = 1_000
 
 

@@ -20,6 +20,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.real_node import COOKIE, HOST, set_limit, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 OTHER_SECRET = COOKIE[::-1]
 TOKEN = "t" * 20
 

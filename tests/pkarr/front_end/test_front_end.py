@@ -35,7 +35,7 @@ from tests.support.net.proxy_headers import proxy_header
 from tests.support.state.signed_packets import PATH, edited, later, packet, somebody
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 TOKEN = "the admin token of these tests"
 ADMIN = f"Authorization: Bearer {TOKEN}\r\n"

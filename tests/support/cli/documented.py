@@ -59,12 +59,8 @@ def block_with(guide: str, text: str) -> str:
 
 
 def commands_run_by_ci() -> set[str]:
-    """Return the `make` commands in `.ci/run`, and those that `make test-all` consists of."""
-    script = (ROOT / ".ci/run").read_text("utf-8")
-    targets = re.findall(r"^make ([\w-]+) \|\|", script, re.MULTILINE)
-    if "test-all" in targets:
-        recipe = re.search(r"^test-all:.*\n.* --keep-going (.*) ARGS", (ROOT / "Makefile").read_text(), re.M)
-        targets += recipe[1].split()
+    """Return the `make` commands that `.ci/run` checks, without their variables."""
+    targets = re.findall(r"^ *check make ([\w-]+)", (ROOT / ".ci/run").read_text("utf-8"), re.MULTILINE)
     return {f"make {target}" for target in targets}
 
 

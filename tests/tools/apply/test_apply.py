@@ -20,6 +20,8 @@ from aspen.zones.edit import source
 from tests.support.real_node import real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 HEAD = "$TTL 300\n@ SOA ns.example.net. hostmaster 7 7200 900 1209600 300\n@ NS ns.example.net.\n"
 ZONE = '[zones."a.test"]\nfile = "a.zone"\n'
 VIEW = '[views.inside]\nnetworks = ["10.0.0.0/8"]\n'

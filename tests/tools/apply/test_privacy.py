@@ -12,6 +12,8 @@ from tests.tools.apply.observation import settle, sights
 from tests.tools.apply.test_random_clusters import Interrupted, SteppingClient, primary, site
 from tests.zones.interruptions.site import OUTSIDER, Request, Site
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["primary", "site"]
 
 HEAD = "$TTL 300\n@ SOA ns.example.net. hostmaster 7 7200 900 1209600 300\n@ NS ns.example.net.\n"

@@ -21,6 +21,8 @@ from tests.tools.apply.observation import Sight, settle, sights
 from tests.tools.apply.random_cluster import HIDDEN_NAME, Builder
 from tests.zones.interruptions.site import OUTSIDER, Site, running_site, serve_any_zone
 
+pytestmark = pytest.mark.thorough
+
 MAX_RUNS = 150
 SHOWN_LINES = 10
 INTRICATE_SEEDS = (317, 330, 334)

@@ -16,6 +16,8 @@ from aspen.tools.apply.dry_run import DryRun
 from tests.support.tiers import seeds
 from tests.tools.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, other, site
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["other", "site"]
 
 SIGNED = 'dnssec.parents = ["127.0.0.1:5399"]\n'

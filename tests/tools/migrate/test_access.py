@@ -21,7 +21,7 @@ from tests.support.programs import needs
 from tests.support.real_node import HOST, real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
-pytestmark = [needs("named", "named-checkconf", "pdns_server"), pytest.mark.both_loops]
+pytestmark = [pytest.mark.thorough, needs("named", "named-checkconf", "pdns_server"), pytest.mark.both_loops]
 
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
 HEAD = "$TTL 60\n@ SOA ns.invalid. admin.invalid. 1 3600 600 86400 60\n@ NS ns.invalid.\n"

@@ -31,6 +31,8 @@ from tests.support.tls.acme_cluster import (
 )
 from tests.transport.tls.fake_authority import KEY_ID, FakeAuthority, fake_authority
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def authority(monkeypatch):

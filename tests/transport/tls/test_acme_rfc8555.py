@@ -26,6 +26,8 @@ from tests.support.tls.acme_cluster import (
 )
 from tests.support.tls.pebble import needs_pebble, running_pebble
 
+pytestmark = pytest.mark.thorough
+
 ALPN = "acme-tls/1"
 LOCAL_NAMES = [f"n{i}.example" for i in range(12)]
 ACCOUNT_KEY = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W"

@@ -21,6 +21,8 @@ from tests.support.real_node import HOST, real_node, url_of
 from tests.support.tls.acme_cluster import client_context, make_bundle
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 QUERY = bytes.fromhex("00000100000100000000000005617370656e056c6f63616c0000060001")  # aspen.local SOA
 DAY_S = 86_400
 NEARLY_DUE_DAYS = TLS_SELF_SIGNED_RENEW_DAYS + 600 / DAY_S

@@ -12,7 +12,7 @@ from aspen.config import HttpsConfig
 from tests.support.http.http_fakes import Connection, get
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 SO_GET_FILTER = 26
 

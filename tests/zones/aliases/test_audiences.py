@@ -10,6 +10,8 @@ from tests.support.http.powerdns_requests import SERVER
 from tests.support.real_node import set_limit
 from tests.support.state.zone_helpers import follow_aliases
 
+pytestmark = pytest.mark.thorough
+
 PUBLIC = "192.0.2.1"
 PRIVATE = "10.0.0.5"
 ROUTABLE = "192.88.99.1"  # The networks for documentation don't count as routable.

@@ -19,6 +19,8 @@ from tests.support.state.zone_helpers import (
     rdatas_in_view,
 )
 
+pytestmark = pytest.mark.thorough
+
 APEX = name_from_text("example.com")
 TARGET = "web.hosting.test."
 OLD = "192.0.2.1"

@@ -34,7 +34,7 @@ from tests.support.state.zone_helpers import (
     op,
 )
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 NEGATIVE_TTL_S = 300
 HEAD = f"$TTL 3600\n@ SOA ns1 h 1 3600 600 86400 {NEGATIVE_TTL_S}\n@ NS ns1\nns1 A 192.0.2.53\n"

@@ -23,7 +23,7 @@ from tests.support.dns.rollover_model import HOSTS, NONE, Answer, RolloverWorld,
 from tests.support.dns.signed_world import APEX, DAY_S, ZONE, ds_for
 from tests.support.tiers import seeds
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ABOVE = "com"
 SECONDARY = "192.0.2.9"

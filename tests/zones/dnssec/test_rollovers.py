@@ -31,7 +31,7 @@ from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
 from tests.support.tiers import scaled, seeds
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 DONE = "no action is needed."
 

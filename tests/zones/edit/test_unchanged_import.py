@@ -6,6 +6,8 @@ from tests.support.node_handle import NodeHandle
 from tests.support.real_node import real_node
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 ZONE = "/v1/zones/shop.example"
 VARIANT = f"{ZONE}..lab"
 APEX = "$TTL 60\n@ SOA ns admin 1 3600 600 86400 60\n@ NS ns\nns A 192.0.2.53\n"

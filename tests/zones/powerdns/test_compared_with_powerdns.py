@@ -4,11 +4,15 @@
 
 import re
 
+import pytest
+
 from tests.support.cli.runner import is_listening
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.secondaries import HOST, PowerDns
 from tests.support.http.powerdns_requests import ROWS, TOKEN, ask, one_node
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.thorough
 
 DIFFERENT = {
     r"\.version$": "Aspen names itself",

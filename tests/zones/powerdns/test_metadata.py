@@ -13,6 +13,8 @@ from tests.support.http.powerdns_client import api_in_thread
 from tests.support.http.powerdns_requests import NAME, SERVER, ZONE
 from tests.support.real_node import HOST
 
+pytestmark = pytest.mark.thorough
+
 KEYS = f"{SERVER}/tsigkeys"
 NATIVE_ZONE = f"/v1/zones/{NAME}"
 ELSEWHERE = "192.0.2.0/24"

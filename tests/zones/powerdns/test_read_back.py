@@ -13,6 +13,8 @@ from tests.support.http.powerdns_requests import ALIAS, DELETE, NAME, NS, SOA, T
 from tests.support.real_node import HOST
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 CLOSED_PORT = f"{HOST}:1"
 
 

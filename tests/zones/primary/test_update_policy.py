@@ -16,7 +16,7 @@ from tests.support.state.zone_helpers import (
     primary_reply,
 )
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ZONE = "zone.example."
 HOST = "pc.hosts.zone.example"

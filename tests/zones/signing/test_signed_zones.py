@@ -40,7 +40,7 @@ from tests.support.dns.signed_world import (
 from tests.support.real_node import set_limit
 from tests.support.tiers import seeds
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 A = 1
 NS = 2

@@ -25,7 +25,7 @@ from tests.support.dns.variant_world import OWNERS, VIEWS, VariantWorld, ViewSec
 from tests.support.real_node import set_limit
 from tests.support.tiers import seeds
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from tests.support.state.zone_helpers import (
     op,
 )
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 VARIANT = ZONE + "..internal"
 PUBLIC = "www A 192.0.2.1\nwww AAAA 2001:db8::1\nold A 192.0.2.9 ; to be retired\nweb A 192.0.2.80\n"
