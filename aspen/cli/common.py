@@ -4,9 +4,9 @@ A command that contacts a node has a `Nodes` parameter, which adds --json, --add
 has `WritingNodes`, which also adds --idempotency-key. Other commands have an `Output` parameter, which adds
 only --json.
 
-A command sends requests with `Nodes.call`, or with `Nodes.call_async` if it reads a stream. Commands for keys
-and services use the key-value clients instead, which also wait out an election. `client/failover.py` has the
-rules of both.
+A command sends requests with `nodes.call`, or with `nodes.call_async` if it reads a stream. The parameter's
+type decides how they are retried: `Nodes` tries each node once, and `KvNodes` waits out an election.
+`client/failover.py` has the rules of both.
 
 Results go to standard output, as text or as one JSON document. A command fails by raising an `AspenError`
 (see `failures.py`).
@@ -128,8 +128,8 @@ class Output(Options):
             print(text, file=sys.stderr, flush=True)
 
 
-class Nodes(Output):
-    """The --addr and --token options, and methods that send requests to those nodes."""
+class NodeOptions(Output):
+    """The --addr and --token options. The subclasses send requests to those nodes."""
 
     find_default_token: ClassVar[Callable[[Sequence[str]], str | None]] = lambda _addrs: None
     """Finds the token for these addresses. `root.py` sets it, because the lookup imports this module."""
@@ -176,7 +176,20 @@ class Nodes(Output):
     @cached_property
     def token(self) -> str | None:
         """The token to send. It defaults to the admin token of the installed node, if that is the target."""
-        return self.explicit_token or Nodes.find_default_token(self.listed_addrs)
+        return self.explicit_token or NodeOptions.find_default_token(self.listed_addrs)
+
+    def with_policy[N: NodeOptions](self, policy: type[N]) -> N:
+        """Return the same nodes with another class's rules, and without this one's state about writes."""
+        same = policy(as_json=self.as_json, addr=self.listed_addrs, token=self.token)
+        same.targets = self.targets.copy()
+        return same
+
+    def _client(self, target: Target) -> BlockingNodeClient:
+        return BlockingNodeClient(target.addr, token=self.token)._at(target.ip)
+
+
+class Nodes(NodeOptions):
+    """Runs each action on one node, and tries each node once."""
 
     def call[T](self, action: Callable[[BlockingNodeClient], Awaitable[T]], *, repeatable: bool = False) -> T:
         """Run `action` with a blocking client for the first available node, as `run_on_any` describes.
@@ -190,27 +203,6 @@ class Nodes(Output):
         return asyncio.run(
             self._run(lambda target: NodeClient(target.addr, token=self.token)._at(target.ip), action)
         )
-
-    @cached_property
-    def kv(self) -> KvCalls:
-        """A blocking key-value client that retries each request on the other nodes until its deadline."""
-        nodes = [self._client(target) for target in self.targets]
-        return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
-
-    def call_kv_async[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
-        """Run `action` once, in an event loop, with an asynchronous client that fails over like `kv`."""
-
-        async def run() -> T:
-            addrs, token = self.addrs, self.token
-            # With one fixed node, an address that is wrong is reported at once, and not after retries.
-            client = Client(addrs, token=token) if self.may_fail_over else NodeClient(addrs[0], token=token)
-            async with client:
-                return await action(client)
-
-        return asyncio.run(run())
-
-    def _client(self, target: Target) -> BlockingNodeClient:
-        return BlockingNodeClient(target.addr, token=self.token)._at(target.ip)
 
     async def _run[C: NodeCalls, T](
         self,
@@ -229,12 +221,33 @@ class Nodes(Output):
         return KeySequence(None)
 
 
-class FailoverNodes(Nodes):
-    """Like `Nodes`, but each write gets an idempotency key, with which it is repeated on the next node.
+class KvNodes(NodeOptions):
+    """Runs each action once, with a key-value client that retries each request until its deadline."""
 
-    This class is for commands whose writes depend on what they find, and that are safe to run again as a
-    whole. A second run would make other requests, so it couldn't use the same keys.
-    """
+    def call[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
+        """Run `action` with a blocking client, without an event loop."""
+        return finish(action(self._blocking_client))
+
+    def call_async[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
+        """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
+
+        async def run() -> T:
+            addrs, token = self.addrs, self.token
+            # With one fixed node, an address that is wrong is reported at once, and not after retries.
+            client = Client(addrs, token=token) if self.may_fail_over else NodeClient(addrs[0], token=token)
+            async with client:
+                return await action(client)
+
+        return asyncio.run(run())
+
+    @cached_property
+    def _blocking_client(self) -> KvCalls:
+        nodes = [self._client(target) for target in self.targets]
+        return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
+
+
+class _KeyedWrites(NodeOptions):
+    """Gives each write an idempotency key, with which it is repeated on the next node."""
 
     idempotency_key: str | None = None
     accepts_key = False
@@ -253,14 +266,9 @@ class FailoverNodes(Nodes):
                 raise
             self.show({ALREADY_APPLIED: True}, error)
 
-    def _write_keys(self) -> KeySequence:
-        keys = current_keys()
-        assert keys is not None  # The command runs inside `scope`.
-        return keys
 
-
-class WritingNodes(FailoverNodes):
-    """Like `FailoverNodes`, with --idempotency-key added."""
+class _KeyOption(_KeyedWrites):
+    """Adds --idempotency-key."""
 
     accepts_key = True
 
@@ -273,6 +281,31 @@ class WritingNodes(FailoverNodes):
     ) -> None:
         super().__init__(as_json, addr, token)
         self.idempotency_key = idempotency_key
+
+
+class FailoverNodes(_KeyedWrites, Nodes):
+    """Like `Nodes`, but each write gets an idempotency key.
+
+    This class is for commands whose writes depend on what they find, and that are safe to run again as a
+    whole. A second run would make other requests, so it couldn't use the same keys.
+    """
+
+    def _write_keys(self) -> KeySequence:
+        keys = current_keys()
+        assert keys is not None  # The command runs inside `scope`.
+        return keys
+
+
+class WritingNodes(_KeyOption, FailoverNodes):
+    """Like `FailoverNodes`, with --idempotency-key added."""
+
+
+class FailoverKvNodes(_KeyedWrites, KvNodes):
+    """Like `FailoverNodes`, for keys and services."""
+
+
+class WritingKvNodes(_KeyOption, KvNodes):
+    """Like `WritingNodes`, for keys and services."""
 
 
 # --- input and output ----------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from aspen.cli.command import Group, build_command, option
-from aspen.cli.common import Nodes
+from aspen.cli.common import NodeOptions
 from aspen.cli.failures import Exit
 from aspen.cli.installed_token import find_installed_token
 
@@ -82,7 +82,7 @@ def _load_command(name: str) -> Any:
 
 
 app.factories |= {name: partial(_load_command, name) for name in COMMANDS}
-Nodes.find_default_token = find_installed_token
+NodeOptions.find_default_token = find_installed_token
 
 
 @app.command()

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple
 
 from aspen.base import limits
 from aspen.cli.command import argument, option
-from aspen.cli.common import FailoverNodes, Output, print_table, printable, progress, warn
+from aspen.cli.common import FailoverNodes, KvNodes, Output, print_table, printable, progress, warn
 from aspen.cli.dry_run import DryRun
 from aspen.cli.durations import duration
 from aspen.cli.names import owner_argument, with_view
 from aspen.dns.zones.variant_name import split_view
 from aspen.errors import AspenError, ClientError, InputError
+lazy from aspen.client.services import Services
 
 if TYPE_CHECKING:
     from aspen.client import requests
-    from aspen.client.calls import NodeCalls
+    from aspen.client.calls import KvCalls, NodeCalls
     from aspen.client.plain import BlockingNodeClient
-    from aspen.client.services import Services
     from aspen.operations.checks import CheckConfig, CheckedAddress, CheckStatus, CheckWritten, ServiceAlias
     from aspen.operations.registry import ListedInstance
 
@@ -130,8 +130,6 @@ def check(
     """
     import msgspec
 
-    from aspen.client.plain import finish
-    from aspen.client.services import Services
     from aspen.operations.checks import CheckConfig
 
     config = CheckConfig(
@@ -149,14 +147,14 @@ def check(
         ttl_s=dns_ttl,
         port=port,
     )
-    services = Services(nodes.kv)
+    kv_nodes = nodes.with_policy(KvNodes)
     # Validate everything first, so that a mistake in --name leaves the service unchanged too.
-    preview = finish(services.check(service, config, dry_run=True))
+    preview = kv_nodes.call(lambda client: Services(client).check(service, config, dry_run=True))
     aliases = [nodes.call(partial(_plan_alias, name, preview)) for name in dict.fromkeys(names or ())]
     for alias in aliases:
         for warning in alias.warnings:
             warn(f"{_name_in_view(alias)}: {warning}")
-    registered = finish(_registered_instances(services, service))
+    registered = kv_nodes.call(partial(_registered_instances, service))
     served_ttl_s = min([config.ttl_s, *(instance.ttl_s for instance in registered if instance.passing)])
     if dry_run:
         planned = [
@@ -167,8 +165,8 @@ def check(
         nodes.show(document, "\n".join(_preview_lines(preview, aliases, served_ttl_s)))
         return
 
-    written = finish(services.check(service, config))
-    status = finish(_wait_for_results(nodes, services, written))
+    written = kv_nodes.call(lambda client: Services(client).check(service, config))
+    status = kv_nodes.call(partial(_wait_for_results, nodes, written))
     if not nodes.as_json:
         _warn_about_problems(status)
     if aliases:
@@ -186,7 +184,7 @@ def check(
             if alias.dropped:
                 dropped = ", ".join(alias.dropped)
                 nodes.note(f"{_name_in_view(alias)} loses {dropped}, which the service doesn't have")
-        status = finish(services.check_status(service))
+        status = kv_nodes.call(lambda client: Services(client).check_status(service))
     effect = {"changed": written.changed, "added": written.added, "removed": written.removed}
     nodes.show(msgspec.to_builtins(status) | effect, "\n".join(_result_lines(status, written, served_ttl_s)))
 
@@ -203,11 +201,11 @@ def _parse_via(pairs: Sequence[str]) -> dict[str, str]:
     return via
 
 
-async def _registered_instances(services: Services, service: str) -> list[ListedInstance]:
+async def _registered_instances(service: str, client: KvCalls) -> list[ListedInstance]:
     """Return the instances that register themselves, as opposed to the addresses that the voters check."""
-    status = await read_check_status(services, service, "consistent")
+    status = await read_check_status(client, service, "consistent")
     checked_ids = {address.id for address in status.addresses} if status else set()
-    instances = (await services.instances(service)).instances
+    instances = (await Services(client).instances(service)).instances
     return [instance for instance in instances if instance.id not in checked_ids]
 
 
@@ -245,7 +243,7 @@ async def _change_zone(zone: str, changes: list[requests.Change], client: Blocki
     await client.zones.change(zone, changes)
 
 
-async def _wait_for_results(output: Output, services: Services, written: CheckWritten) -> CheckStatus:
+async def _wait_for_results(output: Output, written: CheckWritten, client: KvCalls) -> CheckStatus:
     """Wait until the voters have reported on every address. If that takes too long, return what is known."""
     output.note("waiting for the first results")
     deadline = time.monotonic() + limits.CHECK_WAIT_MS / 1_000
@@ -253,7 +251,7 @@ async def _wait_for_results(output: Output, services: Services, written: CheckWr
     shown = 0
     with progress("addresses checked:", total) as advance:
         while True:
-            status = await services.check_status(written.service, wait_ms=CHECK_PROGRESS_MS)
+            status = await Services(client).check_status(written.service, wait_ms=CHECK_PROGRESS_MS)
             reported = sum(map(_has_majority_reported, status.addresses))
             advance(reported - shown, reported)
             shown = reported
@@ -371,7 +369,7 @@ def _list_addresses(addresses: Sequence[str]) -> str:
 # --- uncheck ---------------------------------------------------------------------------------------
 
 
-async def uncheck(
+def uncheck(
     nodes: FailoverNodes,
     service: Name,
     keep_alias: Annotated[
@@ -387,11 +385,9 @@ async def uncheck(
     """
     import msgspec
 
-    from aspen.client.services import Services
-
-    services = Services(nodes.kv)
-    status = await services.check_status(service)
-    has_registered = bool(await _registered_instances(services, service))
+    kv_nodes = nodes.with_policy(KvNodes)
+    status = kv_nodes.call(lambda client: Services(client).check_status(service))
+    has_registered = bool(kv_nodes.call(partial(_registered_instances, service)))
     served = [address.address for address in status.addresses if address.in_dns]
     kept = [] if keep_alias or has_registered else served
     # Change the names first, so that they have addresses at all times.
@@ -399,7 +395,7 @@ async def uncheck(
         for alias in status.aliases:
             changes = _replace_alias(alias, kept, min(alias.ttl, status.config.ttl_s))
             nodes.call(partial(_change_zone, alias.zone, changes))
-    result = await services.uncheck(service, dry_run=dry_run)
+    result = kv_nodes.call(lambda client: Services(client).uncheck(service, dry_run=dry_run))
 
     if dry_run:
         lines = [f"{service} would no longer be checked, and lose {_list_addresses(result.removed)}"]
@@ -449,10 +445,10 @@ def _set_addresses(name: str, addresses: Sequence[str], ttl_s: int) -> list[requ
 # --- the checked addresses in `aspen service list` -------------------------------------------------
 
 
-async def read_check_status(services: Services, service: str, consistency: str) -> CheckStatus | None:
+async def read_check_status(client: KvCalls, service: str, consistency: str) -> CheckStatus | None:
     """Return the status of a service's check, or None if it has none or the token may not read it."""
     try:
-        return await services.check_status(service, consistency=consistency)
+        return await Services(client).check_status(service, consistency=consistency)
     except ClientError as error:
         if error.status in (403, 404):
             return None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from aspen.base.limits import SERVICE_TTL_MS
 from aspen.cli.command import argument, option
-from aspen.cli.common import Nodes
+from aspen.cli.common import KvNodes
 from aspen.cli.durations import duration
 from aspen.cli.service_status import Reporter
 from aspen.errors import ClientNotFound, InputError
@@ -21,7 +21,7 @@ _DEFAULT_WEIGHT: Final = 1
 
 
 def register(
-    nodes: Nodes,
+    nodes: KvNodes,
     service: Annotated[str | None, argument("SERVICE", "Name of the service. Omit it with --file.")] = None,
     file: Annotated[
         Path | None,
@@ -115,7 +115,7 @@ def register(
         def read() -> Definitions:
             return read_definitions(file, addresses, cache(machine_address), dns_ttl)
 
-        nodes.call_kv_async(lambda client: FileRegistration(Services(client), read, nodes, ttl_ms).run())
+        nodes.call_async(lambda client: FileRegistration(Services(client), read, nodes, ttl_ms).run())
         return
 
     if service is None:
@@ -171,4 +171,4 @@ def register(
             with suppress(ClientNotFound):
                 await Services(client).undrain(service, name)
 
-    nodes.call_kv_async(action)
+    nodes.call_async(action)

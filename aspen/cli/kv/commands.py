@@ -14,10 +14,12 @@ from aspen.base.decoding import decode_text
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (
     Consistency,
-    FailoverNodes,
+    FailoverKvNodes,
     JsonList,
+    KvNodes,
     Nodes,
-    WritingNodes,
+    Output,
+    WritingKvNodes,
     open_output,
     print_json,
     progress,
@@ -85,8 +87,8 @@ IfRevision = Annotated[
 
 
 @app.command(cls=GetCommand)
-async def get(
-    nodes: Nodes,
+def get(
+    nodes: KvNodes,
     key: Key,
     output: Annotated[
         str | None,
@@ -107,7 +109,7 @@ async def get(
             "-o names a file, not a format. For JSON, use --json. For the raw value, use `-o -`, "
             f"or `-o ./{output}` for a file."
         )
-    entry = await nodes.kv.kv_get(os.fsencode(key), consistency, revision=revision)
+    entry = nodes.call(lambda client: client.kv_get(os.fsencode(key), consistency, revision=revision))
     if output is not None:
         with open_output(output) as out:
             out.write(entry.value)
@@ -119,8 +121,8 @@ async def get(
 
 
 @app.command(cls=PutCommand)
-async def put(
-    nodes: WritingNodes,
+def put(
+    nodes: WritingKvNodes,
     key: Key,
     value: Value,
     lease: Annotated[
@@ -139,19 +141,17 @@ async def put(
     """Set KEY to VALUE. Returns once a quorum has written it to disk."""
     data = input_bytes(value)
     ttl_ms = round(ttl * 1_000)
-    written = await nodes.kv.kv_put(
-        os.fsencode(key),
-        data,
-        lease=lease,
-        ttl_ms=ttl_ms,
-        if_mod_revision=if_revision,
+    written = nodes.call(
+        lambda client: client.kv_put(
+            os.fsencode(key), data, lease=lease, ttl_ms=ttl_ms, if_mod_revision=if_revision
+        )
     )
     _show_write(nodes, key, f"stored at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
-async def cas(
-    nodes: WritingNodes,
+def cas(
+    nodes: WritingKvNodes,
     key: Key,
     expected: Annotated[str, argument("EXPECTED", "The value that the key must currently have.")],
     value: Value,
@@ -161,24 +161,24 @@ async def cas(
     For a key that must not exist yet, use `put --if-revision 0`.
     """
     data = input_bytes(value)
-    written = await nodes.kv.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected))
+    written = nodes.call(lambda client: client.kv_put(os.fsencode(key), data, if_value=os.fsencode(expected)))
     _show_write(nodes, key, f"swapped at revision {written.revision}", revision=written.revision)
 
 
 @app.command()
-async def incr(
-    nodes: WritingNodes,
+def incr(
+    nodes: WritingKvNodes,
     key: Key,
     delta: Annotated[int, argument("DELTA", "Amount to add. Put -- before a negative number: -- -1.")] = 1,
 ) -> None:
     """Increment the integer stored at KEY and print the result. A missing key counts as 0."""
-    result = await nodes.kv.kv_increment(os.fsencode(key), delta)
+    result = nodes.call(lambda client: client.kv_increment(os.fsencode(key), delta))
     _show_write(nodes, key, str(result.value), value=result.value, revision=result.revision)
 
 
 @app.command(cls=DeleteCommand)
-async def delete(
-    nodes: WritingNodes,
+def delete(
+    nodes: WritingKvNodes,
     key: Annotated[str, argument("KEY", "The key, or with --prefix the key prefix.")],
     prefix: Annotated[bool, option("--prefix", "Delete all keys that start with KEY.")] = False,
     if_revision: IfRevision = None,
@@ -198,13 +198,13 @@ async def delete(
     if dry_run and not prefix:
         raise InputError("--dry-run needs --prefix. To see a single key, use `aspen kv get KEY`")
     if dry_run:
-        show_preview(nodes, await nodes.kv.kv_preview_folder(key_bytes), "delete")
+        show_preview(nodes, nodes.call(lambda client: client.kv_preview_folder(key_bytes)), "delete")
         return
     if prefix:
         nodes.accepts_key = False
-        written = await nodes.kv.kv_delete_prefix(key_bytes)
+        written = nodes.call(lambda client: client.kv_delete_prefix(key_bytes))
     else:
-        written = await nodes.kv.kv_delete(key_bytes, if_mod_revision=if_revision)
+        written = nodes.call(lambda client: client.kv_delete(key_bytes, if_mod_revision=if_revision))
     summary = f"deleted {written.changed} keys by revision" if prefix else "deleted at revision"
     _show_write(
         nodes, key, f"{summary} {written.revision}", revision=written.revision, deleted=written.changed
@@ -212,8 +212,8 @@ async def delete(
 
 
 @app.command(example="aspen kv copy app/staging/ app/production/ --dry-run")
-async def copy(
-    nodes: FailoverNodes,
+def copy(
+    nodes: FailoverKvNodes,
     prefix: Annotated[str, argument("PREFIX", "Copy all keys that start with this prefix.")],
     to: Annotated[str, argument("NEW_PREFIX", "The prefix that replaces it in the copies.")],
     overwrite: Annotated[
@@ -230,12 +230,15 @@ async def copy(
     destination = os.fsencode(to)
     if source.endswith(b"/") != destination.endswith(b"/") and source and destination:
         warn(f"only one prefix ends with /, so a key such as {prefix + 'name'!r} becomes {to + 'name'!r}.")
-    preview = await nodes.kv.kv_preview_folder(source, destination)  # This checks all of the new keys.
+    # The preview checks all of the new keys.
+    preview = nodes.call(lambda client: client.kv_preview_folder(source, destination))
     if dry_run:
         show_preview(nodes, preview, "copy", conflict="overwrite" if overwrite else "skip")
         return
-    copied = await nodes.kv.kv_copy_folder(
-        source, destination, overwrite=overwrite, revision=preview.revision
+    copied = nodes.call(
+        lambda client: client.kv_copy_folder(
+            source, destination, overwrite=overwrite, revision=preview.revision
+        )
     )
     text = f"copied {pluralize(copied.changed, 'key')}"
     if copied.skipped:
@@ -246,13 +249,13 @@ async def copy(
     nodes.show({"copied": copied.changed, "skipped": copied.skipped, "revision": copied.revision}, text)
 
 
-def _show_write(nodes: Nodes, key: str, text: str, **metadata: int) -> None:
-    nodes.show({**bytes_to_json("key", os.fsencode(key)), **metadata}, text)
+def _show_write(output: Output, key: str, text: str, **metadata: int) -> None:
+    output.show({**bytes_to_json("key", os.fsencode(key)), **metadata}, text)
 
 
 @app.command(cls=ScanCommand)
-async def scan(
-    nodes: Nodes,
+def scan(
+    nodes: KvNodes,
     prefix_argument: Annotated[str, argument("PREFIX", "List only keys with this prefix.")] = "",
     prefix: Annotated[str, option(help="Same as the PREFIX argument.")] = "",
     start: Annotated[str | None, option("KEY", "Start of the key range (inclusive).")] = None,
@@ -274,42 +277,46 @@ async def scan(
 
     In a pipe, each key is one line with tabs between the columns, and --keys-only prints nothing but keys.
     """
-    document = JsonList("entries")
-    table = _KeyTable(keys_only=keys_only)
-    total = 0
-    page_size = None if count else limit
-    page = await nodes.kv.kv_scan(
-        os.fsencode(prefix_argument or prefix),
-        start=None if start is None else os.fsencode(start),
-        end=None if end is None else os.fsencode(end),
-        after=None if after is None else os.fsencode(after),
-        limit=page_size,
-        revision=revision,
-        keys_only=keys_only,
-        count_only=count,
-        descending=descending,
-        consistency=consistency,
-    )
-    while True:
-        total += page.count
-        if nodes.as_json and not count:
-            document.add(map(entry_json, page.entries))
+
+    async def action(client: KvCalls) -> None:
+        document = JsonList("entries")
+        table = _KeyTable(keys_only=keys_only)
+        total = 0
+        page_size = None if count else limit
+        page = await client.kv_scan(
+            os.fsencode(prefix_argument or prefix),
+            start=None if start is None else os.fsencode(start),
+            end=None if end is None else os.fsencode(end),
+            after=None if after is None else os.fsencode(after),
+            limit=page_size,
+            revision=revision,
+            keys_only=keys_only,
+            count_only=count,
+            descending=descending,
+            consistency=consistency,
+        )
+        while True:
+            total += page.count
+            if nodes.as_json and not count:
+                document.add(map(entry_json, page.entries))
+            else:
+                table.add(page.entries)
+            wants_all_pages = limit is None or all_keys or count
+            has_next_page = page.more and page.cursor
+            if not (wants_all_pages and has_next_page):
+                break
+            page = await client.kv_scan(cursor=page.cursor, limit=page_size, consistency=consistency)
+        if count:
+            nodes.show({"count": total, "revision": page.revision}, total)
+        elif nodes.as_json:
+            document.end(more=page.more, revision=page.revision)
         else:
-            table.add(page.entries)
-        wants_all_pages = limit is None or all_keys or count
-        has_next_page = page.more and page.cursor
-        if not (wants_all_pages and has_next_page):
-            break
-        page = await nodes.kv.kv_scan(cursor=page.cursor, limit=page_size, consistency=consistency)
-    if count:
-        nodes.show({"count": total, "revision": page.revision}, total)
-    elif nodes.as_json:
-        document.end(more=page.more, revision=page.revision)
-    else:
-        table.flush()
-        if page.more:
-            sys.stdout.flush()
-            nodes.note("There are more keys. Omit --limit, or continue with --after.")
+            table.flush()
+            if page.more:
+                sys.stdout.flush()
+                nodes.note("There are more keys. Omit --limit, or continue with --after.")
+
+    nodes.call(action)
 
 
 _COLUMNS: Final = ("key", "value", "revision")
@@ -346,8 +353,8 @@ File = Annotated[str, argument("FILE|-", "A JSON Lines file, or - for standard i
 
 
 @app.command()
-async def txn(
-    nodes: WritingNodes,
+def txn(
+    nodes: WritingKvNodes,
     file: Annotated[
         str, argument("FILE|-", "A JSON file with the transaction, or - for standard input.")
     ] = "-",
@@ -365,7 +372,7 @@ async def txn(
     {"key": "a", "is": ">", "version": 3}. To test for existence, write {"key": "a", "exists": false}.
     """
     compare, success, failure = _read_txn(file)
-    result = await nodes.kv.kv_txn(compare, success, failure)
+    result = nodes.call(lambda client: client.kv_txn(compare, success, failure))
     results: list[dict[str, Any]] = []
     lines = [f"{'succeeded' if result.succeeded else 'failed'} at revision {result.revision}"]
     for outcome in result.results:
@@ -532,7 +539,7 @@ def lock(
 
 
 @app.command("import")
-def import_(nodes: WritingNodes, file: File) -> None:
+def import_(nodes: WritingKvNodes, file: File) -> None:
     """Import keys from a JSON Lines file, or from an export of Consul or etcd.
 
     Nothing is written if the input is invalid or has no keys. Keys are written in atomic batches, so an
@@ -557,13 +564,13 @@ def import_(nodes: WritingNodes, file: File) -> None:
                 advance(len(pairs), written)
 
     with _open_input(file) as source, read_import(source) as (key_count, batches):
-        nodes.call_kv_async(action)
+        nodes.call_async(action)
     nodes.show({"imported": key_count}, f"imported {key_count} keys")
 
 
 @app.command()
 def export(
-    nodes: Nodes,
+    nodes: KvNodes,
     file: File = "-",
     prefix: Annotated[str, option(help="Export only keys with this prefix.")] = "",
     dry_run: Annotated[bool, option("--dry-run", "List the keys without exporting them.")] = False,
@@ -578,9 +585,8 @@ def export(
     if file.endswith("/"):
         raise InputError(f"{file!r} is not the name of a file. {advice}")
     if dry_run:
-        show_preview(
-            nodes, nodes.call(lambda client: client.kv_preview_folder(os.fsencode(prefix))), "export"
-        )
+        preview = nodes.with_policy(Nodes).call(lambda client: client.kv_preview_folder(os.fsencode(prefix)))
+        show_preview(nodes, preview, "export")
         return
 
     async def action(client: KvCalls) -> int:
@@ -601,7 +607,7 @@ def export(
             advance(key_count % limits.KV_SCAN_DEFAULT, key_count)
         return key_count
 
-    key_count = nodes.call_kv_async(action)
+    key_count = nodes.call_async(action)
     if file != "-":
         nodes.show({"exported": key_count}, f"exported {key_count} keys")
 
@@ -619,20 +625,20 @@ LeaseId = Annotated[int, argument("LEASE", "The lease ID.", min=1)]
 
 
 @lease_app.command()
-async def grant(
-    nodes: WritingNodes,
+def grant(
+    nodes: WritingKvNodes,
     ttl: Annotated[
         float, argument("DURATION", "The TTL of the lease.", parser=duration(minimum=1, maximum=_MAX_TTL_S))
     ],
 ) -> None:
     """Create a lease and print its ID."""
-    granted = await nodes.kv.lease_grant(round(ttl * 1_000))
+    granted = nodes.call(lambda client: client.lease_grant(round(ttl * 1_000)))
     nodes.show({"lease": granted.lease, "ttl_ms": granted.ttl_ms}, granted.lease)
 
 
 @lease_app.command("keep-alive")
 def keep_alive(
-    nodes: Nodes,
+    nodes: KvNodes,
     lease: LeaseId,
     forever: Annotated[bool, option("--forever", "Keep renewing until interrupted.")] = False,
     once: Annotated[bool, option("--once", "Renew the lease once and exit. This is the default.")] = False,
@@ -641,11 +647,9 @@ def keep_alive(
     if once and forever:
         raise InputError("--once can't be used with --forever")
     if forever:
-        nodes.call_kv_async(lambda client: _renew_forever(client, lease))
+        nodes.call_async(lambda client: _renew_forever(client, lease))
         return
-    from aspen.client.plain import finish
-
-    renewed = finish(nodes.kv.lease_keep_alive(lease))
+    renewed = nodes.call(lambda client: client.lease_keep_alive(lease))
     if not once and sys.stderr.isatty():  # By default, etcdctl keeps renewing.
         nodes.note(
             "The lease is renewed only once. Add --forever to keep it alive, or --once to omit this note."
@@ -667,17 +671,17 @@ async def _renew_forever(client: KvCalls, lease: int) -> None:
 
 
 @lease_app.command()
-async def revoke(nodes: WritingNodes, lease: LeaseId) -> None:
+def revoke(nodes: WritingKvNodes, lease: LeaseId) -> None:
     """Revoke a lease and delete its keys."""
-    written = await nodes.kv.lease_revoke(lease)
+    written = nodes.call(lambda client: client.lease_revoke(lease))
     document = {"lease": lease, "deleted": written.changed, "revision": written.revision}
     nodes.show(document, f"revoked; {written.changed} keys deleted")
 
 
 @lease_app.command()
-async def show(nodes: Nodes, lease: LeaseId, consistency: Consistency = "consistent") -> None:
+def show(nodes: KvNodes, lease: LeaseId, consistency: Consistency = "consistent") -> None:
     """Show a lease and the first keys attached to it."""
-    info = await nodes.kv.lease_get(lease, consistency)
+    info = nodes.call(lambda client: client.lease_get(lease, consistency))
     times = f"TTL {info.ttl_ms / 1_000:g} s, about {info.remaining_ms / 1_000:.1f} s left"
     lines = [f"lease {info.lease}: {times}, {info.keys} keys", *map(text_or_escaped, info.attached)]
     attached = [bytes_to_json("key", key) for key in info.attached]
@@ -685,16 +689,20 @@ async def show(nodes: Nodes, lease: LeaseId, consistency: Consistency = "consist
 
 
 @lease_app.command("list")
-async def list_(nodes: Nodes, consistency: Consistency = "consistent") -> None:
+def list_(nodes: KvNodes, consistency: Consistency = "consistent") -> None:
     """List all leases."""
-    if nodes.as_json:
-        document = JsonList("leases")
-        async for lease in _leases(nodes.kv, consistency):
-            document.add([_lease_json(lease)])
-        document.end()
-    else:
-        rows = [_lease_row(lease) async for lease in _leases(nodes.kv, consistency)]
-        print_table(None, ("lease", "ttl s", "left s", "keys"), rows)
+
+    async def action(client: KvCalls) -> None:
+        if nodes.as_json:
+            document = JsonList("leases")
+            async for lease in _leases(client, consistency):
+                document.add([_lease_json(lease)])
+            document.end()
+        else:
+            rows = [_lease_row(lease) async for lease in _leases(client, consistency)]
+            print_table(None, ("lease", "ttl s", "left s", "keys"), rows)
+
+    nodes.call(action)
 
 
 async def _leases(client: KvCalls, consistency: str = "consistent") -> AsyncIterator[LeaseInfo]:

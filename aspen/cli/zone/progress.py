@@ -40,7 +40,7 @@ def node_progress(nodes: Nodes, name: str, line_count: int | None = None) -> Abs
     """Show an import, a transfer or a signing. `line_count` estimates the number of records in a file."""
 
     def read() -> _Reading | None:
-        current = _for_reading(nodes).call(lambda client: client.zones.progress(name))
+        current = nodes.with_policy(Nodes).call(lambda client: client.zones.progress(name))
         if current is None:
             return None
         phase = current["phase"]
@@ -55,17 +55,10 @@ def export_progress(
 ) -> AbstractContextManager[None]:
     @cache
     def total() -> int | None:
-        zone = _for_reading(nodes).call(lambda client: client.zones.show(name, "stale"))
+        zone = nodes.with_policy(Nodes).call(lambda client: client.zones.show(name, "stale"))
         return None if differences else zone["records"]
 
     return _showing(lambda: _Reading("lines exported:", lines(), total()))
-
-
-def _for_reading(nodes: Nodes) -> Nodes:
-    """Return the same nodes, without the state that the command keeps about its writes."""
-    same = Nodes(nodes.as_json, nodes.listed_addrs, nodes.token)
-    same.targets = nodes.targets.copy()
-    return same
 
 
 @contextmanager
