@@ -119,7 +119,7 @@ def _require_report(node: FaultyNode, name: Name, reason: str) -> None:
     health = run_command(node, "health --json")
     checks = json.loads(health.stdout or "{}").get("checks", ())
     reasons = [check["reason"] for check in checks if check["status"] != "healthy"]
-    about_name = (text for text in reasons if f"at {name.domain}" in text or "more are failing" in text)
+    about_name = (text for text in reasons if f": {name.domain}" in text or "; and at least" in text)
     if not any(re.search(reason, text) for text in about_name):
         raise Violation(f"`aspen health` doesn't say {reason!r}: {reasons} {health.stderr}")
 
