@@ -14,6 +14,7 @@ from prometheus_client.metrics_core import Metric
 
 from aspen.base.dial_outcomes import Outcome
 from aspen.base.limits import NET_MEMBER_TIMEOUT_MS
+from aspen.base.member_requests import Receive, Send
 from aspen.base.telemetry.metrics import counters, gauge, gauges
 from aspen.identity import EndpointId, format_address
 from aspen.node.base import NodeBase, Part
@@ -46,6 +47,10 @@ REPAIR_FRAME: Final = _NOT_RAFT + b"repair"
 """The prefix of the frames with which a damaged member finds a good copy (`aspen.node.repair`)."""
 QUERIES_FRAME: Final = _NOT_RAFT + b"queries"
 """The prefix of the frames with which members ask each other for their queries (`aspen.node.queries`)."""
+PROBLEMS_FRAME: Final = _NOT_RAFT + b"problems"
+"""The prefix of the frames with which members ask each other for their problems (`aspen.node.problems`)."""
+SHARED_CONFIG_FRAME: Final = _NOT_RAFT + b"shared-config"
+"""The prefix of the frames with which members ask each other for settings (`aspen.node.shared_config`)."""
 
 
 class Network(Part):
@@ -90,6 +95,27 @@ class Network(Part):
     async def start(self) -> None:
         await self.peering.start(self.resources, _log_failure)
         self.node.quic_address = self.endpoint.bound_address
+
+    def carry(self, prefix: bytes, receive: Receive) -> Send:
+        """Carry one feature's frames between members, and return the function that sends one."""
+        consensus = self.node.consensus
+        channel = self.endpoint.channel(ALPN_RAFT)
+
+        def on_frame(peer: AuthenticatedPeer, frame_untrusted: bytes) -> None:
+            # Raft also admits some peers that aren't members. They must not get any answers.
+            member = consensus.roster.by_endpoint(peer.endpoint_id)
+            if member is not None:
+                receive(member.node_id, frame_untrusted.removeprefix(prefix))
+
+        def send(node_id: int, frame: bytes) -> bool:
+            if node_id == self.node.node_id:
+                receive(node_id, frame)
+                return True
+            member = consensus.roster.member(node_id)
+            return member is not None and channel.send(member.endpoint_id, [prefix + frame])
+
+        self.frame_handlers[prefix] = on_frame
+        return send
 
     def hello(self) -> Hello:
         return Hello(PROTOCOL_VERSION, self.node.consensus.cluster_id, self.node.node_id, self.incarnation)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from aspen.cluster.level import member_process
 from aspen.http.server.listeners import HttpServer
 from aspen.nameserver.queries.cluster import Members
@@ -9,23 +11,19 @@ from aspen.nameserver.queries.exchange import Exchange, Responder
 from aspen.nameserver.queries.routes import QueryRoutes
 from aspen.node.base import NodeBase, Part
 from aspen.node.dns import NodeDns
-from aspen.node.member_frames import MemberFrames
 from aspen.node.network import QUERIES_FRAME, Network
 
 
 class NodeQueries(Part):
     def __init__(self, node: NodeBase, network: Network, dns: NodeDns | None) -> None:
         super().__init__(node)
-        self._frames = MemberFrames(network, QUERIES_FRAME)
-        self._exchange = Exchange(
-            node.node_id, Responder(None if dns is None else dns.queries), self._frames.send
-        )
+        responder = Responder(None if dns is None else dns.queries)
+        self._exchange = Exchange(responder, partial(network.carry, QUERIES_FRAME))
 
     async def start(self) -> None:
-        self._frames.receiver = self._exchange.receive
+        self._exchange.serve()
 
     async def close(self) -> None:
-        self._frames.receiver = None
         await self._exchange.close()
 
     def routes(self, http: HttpServer) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from aspen.base import limits
-from aspen.base.replies import new_id
+from aspen.base.member_requests import new_id
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.errors import InputError, Overloaded
 from aspen.nameserver.queries.core.summary import (

@@ -1,8 +1,5 @@
 """The requests with which members ask each other for their queries.
 
-Requests and replies are frames on the members' Raft connections, so they need no leader. A frame may be lost
-or delivered twice. A lost one shows as a member that didn't answer, and a repeated one is ignored.
-
 A watch is opened, polled and closed. The member discards it if the polls stop. Polling a watch that the
 member doesn't have fails, so the reader learns of every gap, even after a quick restart.
 """
@@ -10,20 +7,18 @@ member doesn't have fails, so the reader learns of every gap, even after a quick
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final, Literal
 from weakref import WeakValueDictionary
 
 import msgspec
 import structlog
+from msgspec import msgpack
 
 from aspen.base import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.replies import AwaitedReplies
-from aspen.base.tasks import Tasks
+from aspen.base.member_requests import Connect, MemberRequests, Reply, Request, new_id
 from aspen.errors import InputError, Overloaded
 from aspen.nameserver.queries.core.summary import Batch, Reader, Selection, Summary, WatchFilter, Window
 from aspen.nameserver.queries.recorder import QueryRecorder
@@ -31,9 +26,6 @@ from aspen.nameserver.queries.slots import Slots
 from aspen.nameserver.queries.watches import Watch
 
 log = structlog.get_logger("aspen.queries")
-
-# A node remembers this many requests, to recognize one that is delivered twice.
-_QUERY_RECENT_REQUESTS: Final = 1_024
 
 
 class Summarize(msgspec.Struct, frozen=True, tag="summarize"):
@@ -68,19 +60,15 @@ class Absence(msgspec.Struct, frozen=True):
     is_bad_request: bool = False
 
 
-class _Request(msgspec.Struct, frozen=True, tag="request"):
-    request_id: int
+class _Request(Request, frozen=True):
     question: Question
 
 
-class _Reply(msgspec.Struct, frozen=True, tag="reply"):
-    request_id: int
+class _Reply(Reply, frozen=True):
     is_absence: bool
     answer: msgspec.Raw
 
 
-_Message = _Request | _Reply | _CloseWatch
-_DECODER: Final[msgspec.msgpack.Decoder[_Message]] = msgspec.msgpack.Decoder(_Message)
 _NO_ANSWER: Final = Absence("unreachable", "it didn't answer")
 
 
@@ -159,65 +147,38 @@ class Responder:
 class Exchange:
     """Asks any member, including this one, and answers the others."""
 
-    def __init__(self, node_id: int, responder: Responder, send: Callable[[int, bytes], bool]) -> None:
-        """`send` queues a frame for another member, and returns False if that is known to be unreachable."""
-        self._node_id = node_id
+    def __init__(self, responder: Responder, connect: Connect) -> None:
         self._responder = responder
-        self._send_frame = send
-        self._tasks = Tasks()
-        self._replies: AwaitedReplies[_Reply] = AwaitedReplies()
-        self._recent_requests: deque[int] = deque(maxlen=_QUERY_RECENT_REQUESTS)
+        self._requests: MemberRequests[_Request, _Reply, _CloseWatch] = MemberRequests(
+            connect, msgpack.Encoder(), msgpack.Decoder(_Request | _Reply | _CloseWatch)
+        )
+
+    def serve(self) -> None:
+        self._requests.serve(self._answer, lambda notice: self._responder.close_watch(notice.watch_id))
 
     async def ask[T: (Summary, Batch)](self, node_id: int, question: Question, kind: type[T]) -> T | Absence:
-        reply = await self._replies.ask(
-            node_id,
-            lambda request_id: self._send(node_id, _Request(request_id, question)),
-            limits.QUERY_MEMBER_TIMEOUT_MS,
-        )
+        request = _Request(new_id(), question)
+        reply = await self._requests.ask(node_id, request, limits.QUERY_MEMBER_TIMEOUT_MS)
         if reply is None:
             return _NO_ANSWER
         try:
             if reply.is_absence:
-                return msgspec.msgpack.decode(reply.answer, type=Absence)
-            return msgspec.msgpack.decode(reply.answer, type=kind)
+                return msgpack.decode(reply.answer, type=Absence)
+            return msgpack.decode(reply.answer, type=kind)
         except DECODE_ERRORS:
             return Absence("unreachable", "its answer was malformed")
 
     def close_watch(self, node_id: int, watch_id: int) -> None:
-        self._send(node_id, _CloseWatch(watch_id))
+        self._requests.tell(node_id, _CloseWatch(watch_id))
 
-    def _send(self, node_id: int, message: _Message) -> bool:
-        frame = msgspec.msgpack.encode(message)
-        if node_id != self._node_id:
-            return self._send_frame(node_id, frame)
-        self.receive(node_id, frame)
-        return True
-
-    def receive(self, node_id: int, frame_untrusted: bytes) -> None:
-        try:
-            message = _DECODER.decode(frame_untrusted)
-        except DECODE_ERRORS as error:
-            log.debug("query_frame_malformed", node_id=node_id, reason=str(error))
-            return
-        match message:
-            case _Request() if message.request_id not in self._recent_requests:
-                self._recent_requests.append(message.request_id)
-                self._tasks.start(self._reply(node_id, message))
-            case _Reply():
-                self._replies.deliver(node_id, message.request_id, message)
-            case _CloseWatch():
-                # The task that opens this watch may not have run yet.
-                asyncio.get_running_loop().call_soon(self._responder.close_watch, message.watch_id)
-
-    async def _reply(self, node_id: int, request: _Request) -> None:
+    async def _answer(self, request: _Request) -> _Reply:
         try:
             answer = await self._responder.answer(request.question)
         except Exception:
-            log_internal_error(log, "query_request_failed", node_id=node_id)
+            log_internal_error(log, "query_request_failed")
             answer = Absence("refused", "it had an internal error")
-        encoded = msgspec.Raw(msgspec.msgpack.encode(answer))
-        self._send(node_id, _Reply(request.request_id, isinstance(answer, Absence), encoded))
+        return _Reply(request.request_id, isinstance(answer, Absence), msgspec.Raw(msgpack.encode(answer)))
 
     async def close(self) -> None:
-        await self._tasks.stop()
+        await self._requests.close()
         self._responder.close()

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -34,16 +35,22 @@ class Pair:
         self.batches = asyncio.Queue()
         self.open_watches = 0
         self.responder = Responder(self)
+        self._receivers = {}
         self.exchanges = {
-            1: Exchange(1, Responder(None), self._send),
-            2: Exchange(2, self.responder, self._send),
+            1: Exchange(Responder(None), partial(self._connect, 1)),
+            2: Exchange(self.responder, partial(self._connect, 2)),
         }
+        self.exchanges[2].serve()
         self.reader = ClusterWatch(self.exchanges[1], lambda: {2: "ns2"}, WatchFilter(), Selection(), ADMIN)
+
+    def _connect(self, node_id, receive):
+        self._receivers[node_id] = receive
+        return self._send
 
     def _send(self, node_id, frame):
         sender = 1 if node_id == 2 else 2
         for data in (frame, b"\xc1 malformed", frame):
-            self.exchanges[node_id].receive(sender, data)
+            self._receivers[node_id](sender, data)
         return True
 
     @contextmanager
