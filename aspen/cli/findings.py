@@ -50,7 +50,7 @@ def format_counts(problems: int, warnings: int) -> str:
 
 async def lint_after_change(
     zones: NodeZones, zone: str, name: str | None = None, rrtype: str | None = None
-) -> list[responses.ImportRemark]:
+) -> list[responses.ZoneFinding]:
     """Lint a zone after a change, optionally only one name or one RRset.
 
     The findings are returned in the same format as the warnings of a zone import.
@@ -68,8 +68,8 @@ async def lint_after_change(
 
 
 def without_repeats(
-    findings: Iterable[responses.ImportRemark], reasons: Collection[str]
-) -> list[responses.ImportRemark]:
+    findings: Iterable[responses.ZoneFinding], reasons: Collection[str]
+) -> list[responses.ZoneFinding]:
     """Leave out the findings that a command's result has reported, with or without their name in front."""
     return [
         finding
@@ -78,27 +78,22 @@ def without_repeats(
     ]
 
 
-def finding_as_warning(finding: responses.ZoneFinding) -> responses.ImportRemark:
-    """Convert a finding of the zone check to the format of an import's warnings."""
-    return {
-        "line": 0,  # The finding doesn't come from a file.
-        "reason": finding["reason"],
-        "rule": finding["rule"],
-        "record": f"{finding['name']} {finding['type']}".rstrip(),
-    }
+def finding_as_warning(finding: responses.ZoneFinding) -> responses.ZoneFinding:
+    """Name the RRset of a finding in `record`, where the warnings of an import have their record."""
+    return {**finding, "line": 0, "record": f"{finding['name']} {finding['type']}".rstrip()}
 
 
-def mistakes_of(error: ClientError) -> list[responses.ImportRemark]:
+def mistakes_of(error: ClientError) -> list[responses.ZoneFinding]:
     """Return the errors in the records that a node has rejected."""
-    return cast("list[responses.ImportRemark]", list(error.mistakes))
+    return cast("list[responses.ZoneFinding]", list(error.mistakes))
 
 
-def print_warnings(warnings: Iterable[responses.ImportRemark], file: str = "") -> None:
+def print_warnings(warnings: Iterable[responses.ZoneFinding], file: str = "") -> None:
     for diagnostic in warnings:
         print("warning: " + format_diagnostic(diagnostic, file), file=sys.stderr)
 
 
-def format_diagnostic(diagnostic: responses.ImportRemark, file: str = "") -> str:
+def format_diagnostic(diagnostic: responses.ZoneFinding, file: str = "") -> str:
     """Format an error or warning as `file:line: record: reason`, omitting the parts that it lacks."""
     location = f"{file}:{diagnostic['line']}: " if diagnostic["line"] else ""
     record = f"`{diagnostic['record']}`: " if diagnostic.get("record") else ""

@@ -7,12 +7,12 @@ from typing import Annotated, Literal
 import msgspec
 
 from aspen.base import limits
-from aspen.operations.findings import ImportRemark, ZoneFinding
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_types import PtrOffer, ZoneChanged
 
 
 class Pasted(ZoneChanged, frozen=True, omit_defaults=True):
-    warnings: tuple[ImportRemark, ...] = ()
+    warnings: tuple[ZoneFinding, ...] = ()
     """Lines that were skipped or corrected, and the new findings of the zone check, whose `line` is 0."""
     notes: tuple[str, ...] = ()
     """How the names without a final dot were read."""

@@ -1,4 +1,4 @@
-"""The type of every warning about a zone."""
+"""The type of the problems and warnings about a zone's records, its settings or a file that is imported."""
 
 from __future__ import annotations
 
@@ -9,6 +9,11 @@ import msgspec
 from aspen.errors import Message
 
 Level = Literal["problem", "warning"]
+
+ALIAS_DIFFERS: Final = "alias-differs"
+"""The rule of a warning that the zone's ALIAS records end up different from the file's."""
+ANNOTATIONS_DIFFER: Final = "comments-differ"
+"""The rule of a warning that comments or disabled records were skipped, kept or removed."""
 
 
 class Fix(msgspec.Struct, frozen=True):
@@ -22,15 +27,15 @@ class Fix(msgspec.Struct, frozen=True):
 
 
 class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A problem or warning about a name, or about its records of one type."""
+    """A problem or warning about a name, its records of one type, a setting, or a line of a file."""
 
     level: Level
     name: str
-    """The fully qualified owner name."""
+    """The fully qualified owner name. It is empty for a file, and if `reason` has the name instead."""
     type: str
     """The record type, or empty if the finding concerns the name as a whole."""
     rule: str
-    """A short, machine-readable identifier of the check."""
+    """A short, machine-readable identifier of the check. Some findings about a file have none."""
     reason: str
     fix: Fix | None = None
     summary: str = ""
@@ -41,9 +46,20 @@ class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name that the record points to, if the finding is that it doesn't exist or has no address."""
     zone: str = ""
     """The zone or variant, if a change to another one has caused the finding."""
+    record: str = ""
+    """The record or RRset, in a finding of an import or a paste."""
+    line: int | None = None
+    """The line of the file, or 0 for none. The findings of an import or a paste always have it."""
+    setting: str | None = None
+    """The zone setting, or empty for none. The warnings in a zone's details always have it."""
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
+
+    @property
+    def rrset(self) -> str:
+        """The name, followed by the type if there is one."""
+        return f"{self.name} {self.type}".rstrip()
 
     @property
     def message(self) -> Message:
@@ -51,45 +67,12 @@ class ZoneFinding(msgspec.Struct, frozen=True, omit_defaults=True):
         return Message(self.reason, f"{self.data}: {self.summary}" if self.data else self.summary)
 
 
-ALIAS_DIFFERS: Final = "alias-differs"
-"""The rule of a warning that the zone's ALIAS records end up different from the file's."""
-ANNOTATIONS_DIFFER: Final = "comments-differ"
-"""The rule of a warning that comments or disabled records were skipped, kept or removed."""
+def file_warning(line: int, message: str | Message, rule: str = "", record: str = "") -> ZoneFinding:
+    """Return a warning about a line of a file, or about the whole file if `line` is 0."""
+    reason, summary = Message.of(message)
+    return ZoneFinding("warning", "", "", rule, reason, summary=summary, record=record, line=line)
 
 
-class ImportRemark(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An error or a warning about an imported zone."""
-
-    line: int
-    """The line number, or 0 if the remark is about the whole file."""
-    reason: str
-    rule: str = ""
-    record: str = ""
-    summary: str = ""
-    """`reason` without the advice for the command line."""
-    zone: str = ""
-    """The zone or variant that the warning is about, if it isn't the imported one."""
-
-    def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(self, "summary", self.summary or self.reason)
-
-    @classmethod
-    def of(cls, line: int, message: str | Message, rule: str = "", record: str = "") -> ImportRemark:
-        reason, summary = Message.of(message)
-        return cls(line, reason, rule, record, summary)
-
-    @property
-    def message(self) -> Message:
-        return Message(self.reason, self.summary)
-
-
-class AclWarning(msgspec.Struct, frozen=True):
-    """A warning about a setting that probably allows more than the operator intended."""
-
-    setting: str
-    """It is empty for a finding of the zone check."""
-    rule: str
-    """`open-updates`, `address-or-key`, or the rule of a finding."""
-    reason: str
-    summary: str = ""
-    """`reason` without the names that the settings have in the API and on the command line."""
+def file_problem(line: int, message: str | Message, rule: str, record: str = "") -> ZoneFinding:
+    """Like `file_warning`, for an error that makes the whole file fail."""
+    return msgspec.structs.replace(file_warning(line, message, rule, record), level="problem")

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from aspen.base.limits import ZONE_SETTING_ENTRIES
-from aspen.operations.findings import AclWarning, ImportRemark, ZoneFinding
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import ChangeChannel, Comment, Kind, RecordChange, RRsetState, ZoneSettings
 
 
@@ -193,7 +193,7 @@ class ZoneDetails(msgspec.Struct, frozen=True):
     """True if another server has signed the zone, so its records can't be edited individually."""
     catalog: bool = False
     """True for the catalog zone. Changing it requires write permission for all zones."""
-    warnings: tuple[AclWarning, ...] = ()
+    warnings: tuple[ZoneFinding, ...] = ()
     """Settings that allow more than was probably intended, such as unsigned updates from any address. The
     response to a change also says how it may break a view."""
     annotation_revision: int | msgspec.UnsetType = msgspec.UNSET
@@ -252,7 +252,7 @@ class ZoneDeleted(ZoneChanged, frozen=True, omit_defaults=True):
 
 
 class ZoneImported(ZoneChanged, frozen=True, omit_defaults=True):
-    warnings: tuple[ImportRemark, ...] = ()
+    warnings: tuple[ZoneFinding, ...] = ()
     """Possible mistakes in the imported file. A `line` of 0 refers to the whole file."""
     scope: Literal["view", "differences"] | None = None
     """For a variant, whether the file was read as the whole view or as its differences from the zone."""

@@ -36,7 +36,7 @@ from aspen.zones.edit.importing import ImportResult
 from aspen.zones.edit.record_changes import add_changes, with_user_count
 from aspen.zones.history.undo import resume_undo, undo
 from aspen.zones.primary.catalog import create_catalog
-from aspen.zones.review.change import Review, as_remarks
+from aspen.zones.review.change import Review, with_names
 from aspen.zones.review.subject import ADMINISTRATOR, Reader
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.signing.previous_nsec3 import inherit_nsec3param
@@ -205,14 +205,14 @@ class ZoneAdmin:
         settings = ZoneSettings(enabled=False) if disabled else None
         async with self._review.of_zone(name) as findings:
             result = await self._editor.import_zone(name, chunks, settings=settings, **options)
-        return _with_remarks(result, findings, name.apex)
+        return _with_findings(result, findings, name.apex)
 
     async def transfer(
         self, name: ZoneName, batches: AsyncIterable[Sequence[ZoneRecord]], options: ImportOptions
     ) -> ImportResult:
         async with self._review.of_zone(name) as findings:
             result = await self._editor.transfer(name, batches, **options)
-        return _with_remarks(result, findings, name.apex)
+        return _with_findings(result, findings, name.apex)
 
     async def copy(self, source: ZoneName, apex: bytes, *, keep_targets: bool) -> ImportResult:
         await self._catch_up()
@@ -221,7 +221,7 @@ class ZoneAdmin:
                 self._editor, source, apex, keep_targets=keep_targets, may_read=self._user.reader.may_read
             )
         await inherit_nsec3param(self._changes.proposer, self._changes.zones, apex, source.apex)
-        return _with_remarks(result, findings, apex)
+        return _with_findings(result, findings, apex)
 
 
 def _with_variants(result: ZoneResult, findings: Iterable[ZoneFinding], variants: dict[str, int]) -> Outcome:
@@ -229,5 +229,5 @@ def _with_variants(result: ZoneResult, findings: Iterable[ZoneFinding], variants
     return Outcome(msgspec.structs.replace(result, changed=changed), tuple(findings), variants)
 
 
-def _with_remarks(result: ImportResult, findings: Iterable[ZoneFinding], apex: bytes) -> ImportResult:
-    return msgspec.structs.replace(result, warnings=result.warnings + as_remarks(findings, apex))
+def _with_findings(result: ImportResult, findings: Iterable[ZoneFinding], apex: bytes) -> ImportResult:
+    return msgspec.structs.replace(result, warnings=result.warnings + with_names(findings, apex))

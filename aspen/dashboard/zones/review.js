@@ -32,9 +32,10 @@ export async function readZoneFile(file) {
 }
 
 function findingList(kind, findings) {
-  const prefix = ({ line, record, name = record?.split(" ")[0] }) => {
+  const prefix = ({ line, record, name }) => {
     if (line) return `Line ${line}: `;
-    return name ? `${stripDot(name)}: ` : "";
+    const owner = name || record?.split(" ")[0];
+    return owner ? `${stripDot(owner)}: ` : "";
   };
   const item = (finding) =>
     h("li", { class: "note" }, badge(kind, prefix(finding) + findingSentence(finding)));

@@ -24,7 +24,7 @@ from aspen.base.networks import ALL_NETWORKS, Networks, has_only_negations, is_n
 from aspen.dns.text.tokens import parse_name
 from aspen.dns.wire.name import ROOT, name_to_text
 from aspen.errors import ConfigError, InputError
-from aspen.operations.findings import AclWarning
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import ZoneSettings
 
 OPEN_UPDATES: Final = "open-updates"
@@ -135,30 +135,31 @@ class _AccessLists(NamedTuple):
     keys: tuple[str, ...]
 
 
-def acl_warnings(settings: ZoneSettings) -> tuple[AclWarning, ...]:
+def acl_warnings(zone: str, settings: ZoneSettings) -> tuple[ZoneFinding, ...]:
     """Return warnings about who may update and transfer a zone, most serious first."""
     updates = _AccessLists("update", stored_acl(settings.update_acl), settings.update_keys)
     transfers = _AccessLists("transfer", stored_acl(settings.transfer_acl), settings.transfer_keys)
-    warnings: list[AclWarning] = []
+    warnings: list[ZoneFinding] = []
     if updates.acl.is_open:
-        warnings.append(_open_updates_warning(updates))
+        warnings.append(_open_updates_warning(zone, updates))
     else:
-        warnings += _address_or_key_warnings(updates)
-    warnings += _address_or_key_warnings(transfers)
+        warnings += _address_or_key_warnings(zone, updates)
+    warnings += _address_or_key_warnings(zone, transfers)
     return tuple(warnings)
 
 
-def _open_updates_warning(updates: _AccessLists) -> AclWarning:
+def _open_updates_warning(zone: str, updates: _AccessLists) -> ZoneFinding:
     key_names = (*updates.keys, *updates.acl.keys, "KEY")  # "KEY" is a placeholder if the zone has no key.
     example = _format_entry(updates.acl.keyless[0], key_names[0])
     explanation = (
         "accepts unsigned updates from everywhere: anybody can change this zone without a key. "
         f"To require a key, remove these networks or write them as {example}"
     )
-    return AclWarning("update_acl", OPEN_UPDATES, f"update_acl {explanation}", f"Aspen {explanation}")
+    reason, summary = f"update_acl {explanation}", f"Aspen {explanation}"
+    return ZoneFinding("warning", zone, "", OPEN_UPDATES, reason, summary=summary, setting="update_acl")
 
 
-def _address_or_key_warnings(lists: _AccessLists) -> Iterator[AclWarning]:
+def _address_or_key_warnings(zone: str, lists: _AccessLists) -> Iterator[ZoneFinding]:
     """Warn if the settings look as if they require both an address and a key, when either one is enough.
 
     This is an easy mistake to make, because some other servers do require both.
@@ -175,7 +176,7 @@ def _address_or_key_warnings(lists: _AccessLists) -> Iterator[AclWarning]:
             f"the allowed networks may {kind} the zone without a key, and the keys from any address. "
             f"To require both, write the network as {example} and remove the key from the keys for {kind}s"
         )
-        yield AclWarning(f"{kind}_acl", ADDRESS_OR_KEY, reason, summary)
+        yield ZoneFinding("warning", zone, "", ADDRESS_OR_KEY, reason, summary=summary, setting=f"{kind}_acl")
     elif unrestricted := [key for key in keys if key in acl.keys]:
         reason = (
             f"the key {unrestricted[0]} may {kind} the zone from any address, because it is in {kind}_keys. "
@@ -185,7 +186,9 @@ def _address_or_key_warnings(lists: _AccessLists) -> Iterator[AclWarning]:
             f"the key {unrestricted[0]} may {kind} the zone from any address. "
             f"To restrict it to its networks, remove it from the keys for {kind}s"
         )
-        yield AclWarning(f"{kind}_keys", ADDRESS_OR_KEY, reason, summary)
+        yield ZoneFinding(
+            "warning", zone, "", ADDRESS_OR_KEY, reason, summary=summary, setting=f"{kind}_keys"
+        )
 
 
 def _format_entry(network: str, key: str) -> str:

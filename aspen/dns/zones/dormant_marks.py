@@ -8,7 +8,7 @@ from aspen.base import limits
 from aspen.dns.wire.name import name_to_text
 from aspen.dns.zones.record_input import apex_from_text
 from aspen.errors import InputError, MasterFileError, ZoneError
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding, file_warning
 
 DORMANT_MARKER: Final = ";aspen-dormant"
 _USAGE: Final = f"{DORMANT_MARKER} needs the name of a zone, and an ALIAS on the next line"
@@ -60,15 +60,15 @@ class DormantMarks:
         else:
             self._omitted_mistakes += 1
 
-    def warnings(self) -> list[ImportRemark]:
+    def warnings(self) -> list[ZoneFinding]:
         """These have a limit of their own, so that a file's other warnings can't crowd them out."""
         effect = "so an ALIAS may publish private addresses"
         warnings = [
-            ImportRemark(mistake.line, f"the dormant mark is ignored, {effect}: {mistake.reason}")
+            file_warning(mistake.line, f"the dormant mark is ignored, {effect}: {mistake.reason}")
             for mistake in self.mistakes
         ]
         if self._omitted_mistakes:
             warnings.append(
-                ImportRemark(0, f"{self._omitted_mistakes} more dormant marks are ignored, {effect}")
+                file_warning(0, f"{self._omitted_mistakes} more dormant marks are ignored, {effect}")
             )
         return warnings

@@ -17,7 +17,7 @@ from aspen.dns.zones.rules import ZoneRecord, check_target
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES
 from aspen.dns.zones.zone_file import ZoneFileRecord, record_text
 from aspen.errors import MasterFileError, Message, ZoneError, ZoneRuleError, with_advice
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding, file_problem, file_warning
 
 # An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
 _DNSSEC_PREVIOUS_KEYS: Final = 32
@@ -81,21 +81,21 @@ class ImportValidator:
         self.has_dropped_nsec3 = False
         self._last_owners: dict[int, bytes] = {}
         """The owners of the most recent NS record and the most recent DNAME record."""
-        self._errors: list[ImportRemark] = []
-        self._warnings: list[ImportRemark] = []
+        self._errors: list[ZoneFinding] = []
+        self._warnings: list[ZoneFinding] = []
         self._omitted_warnings = 0
 
     # --- errors -------------------------------------------------------------------------------
 
     def add_parse_error(self, error: MasterFileError) -> None:
         """Record an error that the zone file parser has found."""
-        self._add_error(ImportRemark(error.line, error.reason, error.rule, summary=error.summary))
+        self._add_error(file_problem(error.line, Message(error.reason, error.summary), error.rule))
 
     def reject(self, entry: ZoneFileRecord, rule: str, reason: str | Message) -> None:
         """Record that a record violates a rule."""
-        self._add_error(ImportRemark.of(entry.line, reason, rule, record_text(entry.record)))
+        self._add_error(file_problem(entry.line, reason, rule, record_text(entry.record)))
 
-    def _add_error(self, remark: ImportRemark) -> None:
+    def _add_error(self, remark: ZoneFinding) -> None:
         self._errors.append(remark)
         if len(self._errors) == ZONE_FILE_ERRORS:
             self._raise_if_errors()
@@ -105,7 +105,7 @@ class ImportValidator:
         zone = name_to_text(self._apex)
         if not self._in_zone_count and self._out_of_zone_count and not self._errors:
             reason = f"none of the file's {self._out_of_zone_count} records is in the zone {zone}"
-            self._add_error(ImportRemark(_WHOLE_FILE, reason, "out-of-zone"))
+            self._add_error(file_problem(_WHOLE_FILE, reason, "out-of-zone"))
         elif self._foreign_soa is not None and self._soa is None:
             other = name_to_text(self._foreign_soa.record.owner)
             self.reject(
@@ -113,18 +113,22 @@ class ImportValidator:
             )
         elif self._in_zone_count and not self._errors and self._soa is None and not self.is_variant:
             reason = "the file has no SOA: add `@ SOA ns1.example.net. hostmaster 1 7200 900 1209600 300`"
-            self._add_error(ImportRemark(_WHOLE_FILE, reason, "soa"))
+            self._add_error(file_problem(_WHOLE_FILE, reason, "soa"))
         elif self._soa is not None and not self._errors and not self._has_ns:
             mname = record_text(self._soa.record).split()[4]  # It follows the owner, TTL, class and type.
             reason = f"the file has no NS: add a line for each of its name servers, such as `@ NS {mname}`"
-            self._add_error(ImportRemark(_WHOLE_FILE, reason, "ns"))
+            self._add_error(file_problem(_WHOLE_FILE, reason, "ns"))
         self._raise_if_errors()
 
     def _raise_if_errors(self) -> None:
         if self._errors:
             first = self._errors[0]
             raise ZoneError.RuleBroken(
-                first.message, rule=first.rule, record=first.record, line=first.line, mistakes=self._errors
+                first.message,
+                rule=first.rule,
+                record=first.record,
+                line=first.line or 0,
+                mistakes=self._errors,
             )
 
     # --- records ------------------------------------------------------------------------------
@@ -238,40 +242,40 @@ class ImportValidator:
 
     def add_parse_warning(self, line: int, reason: str) -> None:
         """Record a correction that the zone file parser has made."""
-        self._add_correction(ImportRemark(line, reason))
+        self._add_correction(file_warning(line, reason))
 
     def warn_ttl_mismatch(self, line: int) -> None:
         """Warn that the record on this line has a different TTL than the rest of its RRset."""
         reason = "the TTL differs from the rest of the RRset, so the lowest one is used (RFC 2181 §5.2)"
-        self._add_correction(ImportRemark(line, reason, "rrset-ttl"))
+        self._add_correction(file_warning(line, reason, "rrset-ttl"))
 
-    def warnings(self) -> tuple[ImportRemark, ...]:
-        warnings = sorted(self._warnings, key=lambda remark: remark.line)
+    def warnings(self) -> tuple[ZoneFinding, ...]:
+        warnings = sorted(self._warnings, key=lambda remark: remark.line or 0)
         if self._omitted_warnings:
-            warnings.append(ImportRemark(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
+            warnings.append(file_warning(_WHOLE_FILE, f"{self._omitted_warnings} more warnings"))
         if self._dnssec_count:
             summary = f"{self._dnssec_count} DNSSEC records were skipped: {_UNSIGNED_WARNING}"
             message = with_advice(summary, " until `aspen zone secure` has signed it with the same key")
-            warnings.append(ImportRemark.of(_WHOLE_FILE, message, SIGNED))
+            warnings.append(file_warning(_WHOLE_FILE, message, SIGNED))
         return tuple(warnings)
 
     def _warn(self, entry: ZoneFileRecord, reason: str) -> None:
-        self._add_warning(ImportRemark(entry.line, reason, record=record_text(entry.record)))
+        self._add_warning(file_warning(entry.line, reason, record=record_text(entry.record)))
 
     def _warn_changed(self, entry: ZoneFileRecord, reason: str) -> None:
-        self._add_correction(ImportRemark(entry.line, reason, record=record_text(entry.record)))
+        self._add_correction(file_warning(entry.line, reason, record=record_text(entry.record)))
 
-    def _add_correction(self, remark: ImportRemark) -> None:
+    def _add_correction(self, remark: ZoneFinding) -> None:
         if self._exact:
             reason = Message(
                 f"this would need a correction (`aspen zone import` reports: {remark.reason})",
                 summary=f"this would need a correction ({remark.summary})",
             )
-            self._add_error(ImportRemark.of(remark.line, reason, remark.rule or "inexact", remark.record))
+            self._add_error(file_problem(remark.line or 0, reason, remark.rule or "inexact", remark.record))
         else:
             self._add_warning(remark)
 
-    def _add_warning(self, remark: ImportRemark) -> None:
+    def _add_warning(self, remark: ZoneFinding) -> None:
         if len(self._warnings) < ZONE_FILE_WARNINGS:
             self._warnings.append(remark)
         else:

@@ -38,7 +38,7 @@ from aspen.zones.bulk.reverse_zones import create_reverse_zones, find_reverse_zo
 from aspen.zones.edit.commit import ZoneCommitter
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult
-from aspen.zones.review.change import as_remarks
+from aspen.zones.review.change import with_names
 from aspen.zones.user_zone import UserZone, export_zone, read_user_type
 from aspen.zones.variants.stage import require_view
 
@@ -168,7 +168,7 @@ class ZoneClient:
         if dry_run:
             return paste
         result = await self.change(name, paste.changes)
-        return paste._replace(warnings=paste.warnings + as_remarks(result.warnings, apex))
+        return paste._replace(warnings=paste.warnings + with_names(result.warnings, apex))
 
     async def copy(
         self, source: str, name: str, *, keep_targets: bool = False, publish: bool = False

@@ -483,7 +483,7 @@ def _is_copy(details: responses.ZoneDetails) -> bool:
     return bool(_primaries(details) or details.get("presigned"))
 
 
-def _consequence_of(warning: responses.ImportRemark) -> Consequence:
+def _consequence_of(warning: responses.ZoneFinding) -> Consequence:
     """Classify a warning of an import. The comparison finds all other records that an import changes."""
     rule = warning.get("rule")
     if rule == ALIAS_DIFFERS:

@@ -13,7 +13,7 @@ from aspen.dns.zones.record_input import read_alias
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.zone_file import ZoneFileRecord
 from aspen.errors import InputError, ZoneError
-from aspen.operations.findings import ALIAS_DIFFERS, ImportRemark
+from aspen.operations.findings import ALIAS_DIFFERS, ZoneFinding, file_warning
 from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.commands import UNSPECIFIED_TTL
 from aspen.state.zones.reader import LmdbZones
@@ -32,14 +32,14 @@ async def imported_aliases(
     aliases: Sequence[RecordChange],
     marks: Mapping[bytes, DormantMark],
     exact: bool,
-) -> tuple[AliasEdit, list[ImportRemark]]:
+) -> tuple[AliasEdit, list[ZoneFinding]]:
     """Return the effect of an imported file on the zone's aliases, and any warnings.
 
     The file's aliases replace the zone's. If the file has none and `exact` is False, the zone keeps its
     aliases, except at names where the file has a CNAME. A view inherits only those that the file has.
     """
     edit = AliasEdit(zones, apex)
-    warnings: list[ImportRemark] = []
+    warnings: list[ZoneFinding] = []
     for owner, existing in edit.before.items():
         is_inherited = existing.view != zones.view
         if aliases or exact or is_inherited or CNAME in (zones.staged(stage_id, owner) or ()):
@@ -47,7 +47,7 @@ async def imported_aliases(
     if edit.after:
         names = ", ".join(map(name_to_text, sorted(edit.after)))
         reason = f"the zone keeps its ALIAS at {names}, which the import doesn't mention"
-        warnings.append(ImportRemark(0, reason, ALIAS_DIFFERS))
+        warnings.append(file_warning(0, reason, ALIAS_DIFFERS))
     first_targets: dict[bytes, str] = {}
     async for [alias] in Pace().batches(aliases, 1):
         owner = name_from_text(alias.name).lower()
@@ -67,18 +67,18 @@ async def imported_aliases(
         except InputError as error:
             if exact:
                 raise
-            warnings.append(ImportRemark(0, f"the ALIAS at {alias.name} was skipped: {error}", ALIAS_DIFFERS))
+            warnings.append(file_warning(0, f"the ALIAS at {alias.name} was skipped: {error}", ALIAS_DIFFERS))
     check_imported_addresses(zones, apex, stage_id, edit, file_has_aliases=bool(aliases))
     edit.inherit_unchanged()
     warnings += _already_approved(edit, marks)
     return edit, warnings
 
 
-def _already_approved(edit: AliasEdit, marks: Mapping[bytes, DormantMark]) -> Iterator[ImportRemark]:
+def _already_approved(edit: AliasEdit, marks: Mapping[bytes, DormantMark]) -> Iterator[ZoneFinding]:
     """An import leaves an unchanged ALIAS alone, and keeps the addresses of a changed one."""
     for owner, mark in marks.items():
         if owner in edit.before and not set(mark.zones).isdisjoint(edit.before[owner].approved):
-            yield ImportRemark(
+            yield file_warning(
                 mark.line,
                 f"the ALIAS at {name_to_text(owner)} is already active, so it may still publish private "
                 "addresses: delete it, and import the file again",

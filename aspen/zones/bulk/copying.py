@@ -22,7 +22,7 @@ from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone import SOA_NUMBERS_BYTES, WILDCARD, Node
 from aspen.dns.zones.zone_file import write_zone_file
 from aspen.errors import ZoneError
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding, file_warning
 from aspen.operations.zone_data import ZoneSettings
 from aspen.state.audit.purpose import copy_of
 from aspen.state.zones.aliases import Alias
@@ -65,7 +65,7 @@ async def copy_zone(
         settings = _copy_settings(Audiences(editor.zones), name, zone.settings)
         if not name.view and any(may_read(ZoneName(name.apex, each.view)) for each in zone.variants):
             reason = f"the variants of {str(name).removesuffix('.')} for views were not copied"
-            copy.warnings.append(ImportRemark(0, reason))
+            copy.warnings.append(file_warning(0, reason))
         editor = editor.for_purpose(copy_of(name, apex))
         async with aclosing(copy.chunks()) as chunks:
             result = await editor.import_zone(ZoneName(apex), chunks, replace=False, settings=settings)
@@ -98,7 +98,7 @@ class _ZoneCopy:
         self._keeps_targets = keep_targets or source.apex == ROOT
         self._user_zone = UserZone(source)
         self._source_text = name_to_text(source.apex).removesuffix(".")
-        self.warnings: list[ImportRemark] = []
+        self.warnings: list[ZoneFinding] = []
 
     async def chunks(self) -> AsyncGenerator[bytes]:
         lines = chain(write_zone_file(self._apex, self._nodes()), self._alias_lines())
@@ -175,4 +175,4 @@ class _ZoneCopy:
 
     def _warn(self, reason: str) -> None:
         if len(self.warnings) < limits.ZONE_FILE_WARNINGS:
-            self.warnings.append(ImportRemark(0, reason))
+            self.warnings.append(file_warning(0, reason))

@@ -23,8 +23,8 @@ from aspen.dns.zones.record_input import SYNTAX
 from aspen.dns.zones.rules import ZoneRecord, check_record
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
-from aspen.errors import InputError, MasterFileError, ZoneError, ZoneRuleError
-from aspen.operations.findings import ImportRemark
+from aspen.errors import InputError, MasterFileError, Message, ZoneError, ZoneRuleError
+from aspen.operations.findings import ZoneFinding, file_problem, file_warning
 from aspen.operations.zone_data import Comment, RecordChange
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone
@@ -33,7 +33,7 @@ from aspen.zones.privacy import check_export
 
 class Paste(NamedTuple):
     changes: tuple[RecordChange, ...]
-    warnings: tuple[ImportRemark, ...]
+    warnings: tuple[ZoneFinding, ...]
     """Lines that were skipped or corrected."""
     notes: tuple[str, ...]
     """How the names without a final dot were read."""
@@ -100,11 +100,11 @@ class _PasteParser:
     def __init__(self, zone: LmdbZone, check_marker: Callable[[str], None]) -> None:
         self._zone = zone
         self._check_marker = check_marker
-        self._errors: list[ImportRemark] = []
+        self._errors: list[ZoneFinding] = []
         self._record_count = 0
         self._pasted_names: set[str] = set()
         self.rrsets: dict[tuple[bytes, int], _PastedRRset] = {}
-        self.warnings: list[ImportRemark] = []
+        self.warnings: list[ZoneFinding] = []
         self.notes: list[str] = []
 
     async def run(self, steps: Iterator[None]) -> None:
@@ -228,18 +228,20 @@ class _PasteParser:
         return True
 
     def _add_parse_error(self, error: MasterFileError) -> None:
-        self._errors.append(ImportRemark(error.line, error.reason, error.rule, summary=error.summary))
+        self._errors.append(file_problem(error.line, Message(error.reason, error.summary), error.rule))
         if len(self._errors) == limits.ZONE_FILE_ERRORS:
             self.raise_errors()
 
     def raise_errors(self) -> None:
         if self._errors:
             first = self._errors[0]
-            raise ZoneError.RuleBroken(first.message, rule=first.rule, line=first.line, mistakes=self._errors)
+            raise ZoneError.RuleBroken(
+                first.message, rule=first.rule, line=first.line or 0, mistakes=self._errors
+            )
 
     def _warn(self, line: int, reason: str) -> None:
         if len(self.warnings) < limits.ZONE_FILE_WARNINGS:
-            self.warnings.append(ImportRemark(line, reason))
+            self.warnings.append(file_warning(line, reason))
 
     def _note(self, text: str) -> None:
         if len(self.notes) < limits.ZONE_FILE_WARNINGS:

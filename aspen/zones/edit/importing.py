@@ -24,7 +24,7 @@ from aspen.dns.zones.rules import ZoneRecord
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.dns.zones.zone_file import ZoneFileAnnotation, ZoneFileRecord
 from aspen.errors import MasterFileError
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import RecordChange, ZoneSettings
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.ports import Proposer
@@ -45,7 +45,7 @@ from aspen.zones.variants.importing import ImportScope, find_import_scope
 
 
 class ImportResult(ZoneResult, frozen=True):
-    warnings: tuple[ImportRemark, ...] = ()
+    warnings: tuple[ZoneFinding, ...] = ()
     scope: ImportScope | None = None
     """For a variant, whether the file described the whole view or only its differences from the zone."""
 

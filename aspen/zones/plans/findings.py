@@ -11,6 +11,7 @@ from aspen.dns.answer.change_check import check_change
 from aspen.dns.answer.service_names import is_service_name
 from aspen.dns.answer.zone_check import check_expire, check_zone
 from aspen.dns.wire.name import label_offsets, name_from_text, name_to_text
+from aspen.dns.zones.acl import acl_warnings
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.operations.findings import ZoneFinding
 from aspen.operations.plan_types import NewFinding
@@ -23,7 +24,6 @@ from aspen.zones.review.aliases import check_private_targets
 from aspen.zones.review.checks import RECORD_CHECKS, SETTINGS_CHECKS, run_checks
 from aspen.zones.review.origins import without_generated_targets
 from aspen.zones.review.subject import Reader, Subject
-from aspen.zones.review.zone_check import acl_findings
 from aspen.zones.signing.previous_keys import key_warnings, previous_keys
 from aspen.zones.variants.intermediaries import intermediary_warnings
 
@@ -147,7 +147,7 @@ class Comparison:
                 served=state.served(),
             )
             found = chain(
-                acl_findings(zone),
+                acl_warnings(name_to_text(zone.apex), zone.settings),
                 check_expire(apex, zone.node(apex) or {})
                 if zone.signatures_id and not zone.primaries
                 else (),

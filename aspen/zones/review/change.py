@@ -24,8 +24,8 @@ from aspen.dns.answer.lookup import AnswerContext
 from aspen.dns.wire.name import label_offsets, name_to_text
 from aspen.dns.zones.record_input import owner_from_text
 from aspen.dns.zones.variant_name import ZoneName
-from aspen.errors import InputError, Message, with_advice
-from aspen.operations.findings import ImportRemark, ZoneFinding
+from aspen.errors import InputError, with_advice
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import RecordChange
 from aspen.state.zones.audiences import Audiences
 from aspen.state.zones.reader import LmdbZone, LmdbZones
@@ -220,18 +220,17 @@ def _located(finding: ZoneFinding, name: ZoneName) -> ZoneFinding:
     return replace(finding, zone=str(name), reason=place + finding.reason, summary=place + finding.summary)
 
 
-def as_message(finding: ZoneFinding, apex: bytes) -> Message:
-    """Return a finding as a text that includes its name, unless it is about the zone `apex` as a whole."""
-    if not finding.type and finding.name == name_to_text(apex):
-        return finding.message
-    rrset = f"{finding.name} {finding.type}".rstrip()
-    return Message(f"{rrset}: {finding.reason}", f"{rrset}: {finding.message.summary}")
+def with_names(findings: Iterable[ZoneFinding], apex: bytes) -> tuple[ZoneFinding, ...]:
+    """Move the names of findings into their texts, for the response to an import or with a zone's details."""
+    return tuple(_with_name(finding, apex) for finding in findings)
 
 
-def as_remarks(findings: Iterable[ZoneFinding], apex: bytes) -> tuple[ImportRemark, ...]:
-    return tuple(
-        replace(ImportRemark.of(0, as_message(finding, apex), finding.rule), zone=finding.zone)
-        for finding in findings
+def _with_name(finding: ZoneFinding, apex: bytes) -> ZoneFinding:
+    is_about_zone = not finding.type and finding.name == name_to_text(apex)
+    prefix = "" if is_about_zone else f"{finding.rrset}: "
+    reason, summary = (prefix + text for text in finding.message)
+    return ZoneFinding(
+        finding.level, "", "", finding.rule, reason, summary=summary, zone=finding.zone, line=0, setting=""
     )
 
 

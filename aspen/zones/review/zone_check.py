@@ -69,7 +69,7 @@ class ZoneChecker:
                     served=self._aliases.served(),
                     redirects=partial(redirects, lookups.get),
                 )
-                of_acls = acl_findings(zone) if name is None else []
+                of_acls = acl_warnings(name_to_text(zone.apex), zone.settings) if name is None else ()
                 record_findings = without_generated_targets(subject.served, zone, check_zone(zone, name))
                 findings = chain(of_acls, record_findings, alias_findings, all_findings(subject))
                 async with asyncio.timeout(limits.ZONE_CHECK_MS / 1_000):
@@ -80,14 +80,6 @@ class ZoneChecker:
         except TimeoutError:
             reason = f"the zone check didn't finish within {limits.ZONE_CHECK_MS // 1_000} seconds"
             raise HttpError(503, "timeout", reason) from None
-
-
-def acl_findings(zone: LmdbZone) -> list[ZoneFinding]:
-    name = name_to_text(zone.apex)
-    return [
-        ZoneFinding("warning", name, "", warning.rule, warning.reason, summary=warning.summary)
-        for warning in acl_warnings(zone.settings)
-    ]
 
 
 async def _run_checks(

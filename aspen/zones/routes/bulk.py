@@ -9,14 +9,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.http.permissions import ALL_ZONES, zone_resource
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import bulk as operations
 from aspen.operations.bulk_types import AddressChange, AddressReplaced, Pasted
-from aspen.operations.findings import ImportRemark, ZoneFinding
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import RecordChange
 from aspen.operations.zone_types import Change, DryRun, RecordChanges, RecordsChanged
 from aspen.operations.zones import CHANGE, DRY_RUNS
@@ -115,9 +115,8 @@ def _request(changes: Sequence[RecordChange], *, ptr: bool) -> RecordChanges:
 
 
 def _paste_response(paste: Paste, changed: RecordsChanged, findings: Sequence[ZoneFinding]) -> Pasted:
-    remarks = [
-        ImportRemark.of(0, finding.message, finding.rule, f"{finding.name} {finding.type}".rstrip())
-        for finding in findings
-    ]
-    warnings = (*paste.warnings, *remarks)
+    named = (
+        replace(each, line=0, record=each.rrset, summary=each.message.summary, data="") for each in findings
+    )
+    warnings = (*paste.warnings, *named)
     return Pasted(changed.zone, changed.serial, changed.changed, warnings, paste.notes, changed.ptr)

@@ -33,7 +33,7 @@ from aspen.http.server.routing import Call, Caller, Handler, Router
 from aspen.operations import Operation, Permission, bulk
 from aspen.operations import zones as operations
 from aspen.operations.dnssec_types import ImportedKeys, KeyImport, KeyList, SigningStatus, SigningStep
-from aspen.operations.findings import AclWarning, ZoneFinding
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import NewZone
 from aspen.operations.zone_types import (
     AllZoneSettings,
@@ -65,7 +65,7 @@ from aspen.zones.aliases.reader import Aliases
 from aspen.zones.dnssec.admin import DnssecAdmin
 from aspen.zones.edit.editor import ZoneEditor
 from aspen.zones.edit.importing import ImportResult, resume_import
-from aspen.zones.review.change import as_message
+from aspen.zones.review.change import with_names
 from aspen.zones.review.overdue_check import check_overdue
 from aspen.zones.review.zone_check import ZoneChecker
 from aspen.zones.routes.callers import reader_for, user_for
@@ -432,8 +432,7 @@ class ZoneRoutes:
         call.headers = freshness_headers(self._proposer) | call.headers
         with self._zones.existing(apex) as zone:
             details = self._zone_details(zone, call.caller)
-        warnings = (AclWarning("", finding.rule, *as_message(finding, apex)) for finding in findings)
-        return msgspec.structs.replace(details, warnings=(*details.warnings, *warnings))
+        return msgspec.structs.replace(details, warnings=details.warnings + with_names(findings, apex))
 
     def _zone_details(self, zone: LmdbZone, caller: Caller) -> ZoneDetails:
         signed = zone.signed is not None
@@ -462,8 +461,9 @@ class ZoneRoutes:
         signed: bool,
         presigned: bool,
     ) -> ZoneDetails:
+        name = name_to_text(zone.apex)
         details = ZoneDetails(
-            name_to_text(zone.apex),
+            name,
             counters.serial,
             counters.records,
             counters.changed_at_ms,
@@ -473,7 +473,7 @@ class ZoneRoutes:
             _secondary_details(zone.secondary_status),
             presigned,
             zone.apex == catalog,
-            acl_warnings(zone.settings),
+            acl_warnings(name, zone.settings),
             variants=tuple(variant.view for variant in zone.variants) or msgspec.UNSET,
         )
         consumer = self._consumed_catalogs.status(zone.zone_id) or msgspec.UNSET

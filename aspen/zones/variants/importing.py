@@ -11,7 +11,7 @@ from aspen.dns.wire.message import SOA
 from aspen.dns.zones.diff import is_same_soa
 from aspen.dns.zones.variant_name import ZoneName
 from aspen.errors import ZoneError
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding, file_warning
 from aspen.state.zones.reader import LmdbZones
 from aspen.state.zones.variant_reader import VariantsOfView, ZonesInView
 from aspen.state.zones.variant_table import NOT_OUR_ZONE
@@ -34,7 +34,7 @@ def check_variant_import(zones: LmdbZones, name: ZoneName, *, has_keys_or_settin
 
 def find_import_scope(
     zones: LmdbZones, name: ZoneName, upload: Upload
-) -> tuple[LmdbZones, ImportScope | None, list[ImportRemark]]:
+) -> tuple[LmdbZones, ImportScope | None, list[ZoneFinding]]:
     """Return a reader for what the staged records replace, the scope of the import, and warnings."""
     if not name.view:
         return zones, None, []
@@ -45,5 +45,5 @@ def find_import_scope(
         soa = (zone.node(name.apex) or {})[SOA]
     warnings = []
     if not is_same_soa(staged[SOA], soa):
-        warnings.append(ImportRemark(0, "the file's SOA was skipped, because a variant shares its zone's"))
+        warnings.append(file_warning(0, "the file's SOA was skipped, because a variant shares its zone's"))
     return ZonesInView(zones, name.view), "view", warnings

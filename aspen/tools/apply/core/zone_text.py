@@ -42,18 +42,18 @@ from aspen.dns.zones.zone_file import (
     write_zone_file,
 )
 from aspen.errors import InputError, MasterFileError, ZoneError
-from aspen.operations.findings import ImportRemark
+from aspen.operations.findings import ZoneFinding
 from aspen.operations.zone_data import RecordChange, RRsetKey, SourceRRset
 
 
 class FileWarning(NamedTuple):
-    remark: ImportRemark
+    remark: ZoneFinding
     records: Sequence[ZoneRecord]
     """The records of its line, unless they were skipped."""
 
     @property
     def line(self) -> int:
-        return self.remark.line
+        return self.remark.line or 0
 
     @property
     def reason(self) -> str:
@@ -102,12 +102,12 @@ class ParsedZoneFile:
         except MasterFileError as error:
             self.mistakes.append((error.line, error.reason))
         except ZoneError as error:
-            self.mistakes += [(remark.line, remark.summary) for remark in error.mistakes]
+            self.mistakes += [(remark.line or 0, remark.summary) for remark in error.mistakes]
         else:
             self._assemble()
             self._mark_dormant()
         self.warnings = [
-            FileWarning(each, self._by_line.get(each.line, ())) for each in self._validator.warnings()
+            FileWarning(each, self._by_line.get(each.line or 0, ())) for each in self._validator.warnings()
         ]
 
     def _read(self, data: bytes, default_ttl_s: int) -> None:
