@@ -1,8 +1,8 @@
 """Generates the `TypedDict`s that describe the JSON bodies of the HTTP API to clients.
 
-The server's msgspec structs are the only definition of these bodies. A client can't import them, because it
-must start quickly, and it returns plain dictionaries, which also keep the fields of a newer node. The
-structs in `aspen.operations` are the exception: a client uses them directly, except to build a transaction.
+The msgspec structs in `aspen.operations` are the only definition of these bodies. For zones and the cluster,
+a client returns plain dictionaries instead, which also keep the fields of a newer node. It uses the other
+structs directly, except to build a transaction.
 
 `make pages` writes the modules to `aspen/client`. `make lint` writes them to the directory that it passes to
 this script, and has mypy read those instead. It therefore checks the clients against the current structs.
@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 from msgspec import inspect
 
-from aspen.http.server.routing import resolve_declared
 from aspen.operations import Operation, admin, bulk, forwards, grants, kv, reverse, views, zones
 
 _WITHOUT_CLIENT: Final = (admin.METRICS_HISTORY, admin.TARGETS)
@@ -55,7 +54,7 @@ class _Module:
     def source(self, bodies: Iterable[object]) -> str:
         for body in bodies:
             if body is not None and not isinstance(body, Mapping):  # A mapping declares a raw body.
-                self._annotation(inspect.type_info(resolve_declared(body)))
+                self._annotation(inspect.type_info(body))
         subject = "requests" if self._is_request else "responses"
         header = [
             f'"""The {subject} that clients handle as dictionaries. `make pages` generates this module."""',

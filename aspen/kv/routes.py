@@ -391,7 +391,7 @@ def _note_result(call: Call, outcome: object) -> Any:
 
 
 def _declared_response(call: Call, result: object) -> Reply:
-    return json_response(_select_fields(result, call.route.answer_type), headers=call.headers)
+    return json_response(_select_fields(result, call.route.operation.answer), headers=call.headers)
 
 
 def _select_fields(result: object, response_type: Any) -> dict[str, Any]:

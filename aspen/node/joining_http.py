@@ -22,7 +22,6 @@ import msgspec
 
 from aspen.base.networks import Networks
 from aspen.base.systemd import ActivatedSockets
-from aspen.cluster.health.checks import HealthState
 from aspen.cluster.health.endpoints import PUBLIC, CheckOutcome, Health, add_health
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.listen_addresses import is_loopback_only
@@ -33,6 +32,7 @@ from aspen.http.server.routing import Call, Router
 from aspen.http.server.service import HttpLimits
 from aspen.operations import Permission
 from aspen.operations.admin import JOINING_CHECK, PEERS
+from aspen.operations.node_types import HealthState
 from aspen.peers.address_book import Failure, describe_failures
 from aspen.transport.tcp.proxies import Proxies
 

@@ -41,7 +41,7 @@ from aspen.operations.cluster_types import (
     _TimeoutRequest,
 )
 from aspen.operations.conditions import IF_UNCHANGED
-from aspen.operations.node_types import RecentMetrics, SearchAnswer
+from aspen.operations.node_types import HealthResponse, ProbeResponse, RecentMetrics, SearchAnswer
 from aspen.operations.token_types import (
     NewToken,
     RevocationCandidate,
@@ -200,20 +200,19 @@ BACKUP: Final = _cluster(
 
 JOINING_CHECK: Final = "joining"
 """The only health check of a new node that is still waiting for its peers."""
-_HEALTH_TYPES: Final = "aspen.cluster.health.endpoints:"
 _health: Final = partial(Operation, tag="health", right=Permission.PUBLIC, ignores_unknown=True)
 HEALTHZ: Final = _health(
     "GET /healthz",
     "Check whether the process is alive (liveness probe)",
     "The process is working, though possibly degraded. `reasons` lists any problems.",
-    answer=_HEALTH_TYPES + "ProbeResponse",
+    answer=ProbeResponse,
     errors={503: "The process has stopped working and should be restarted."},
 )
 READYZ: Final = _health(
     "GET /readyz",
     "Check whether the node should receive requests (readiness probe)",
     "The node has a leader and is current. With `for=dns`, the node is answering DNS queries.",
-    answer=_HEALTH_TYPES + "ProbeResponse",
+    answer=ProbeResponse,
     errors={503: "The node is not ready: it can't write, or it is lagging."},
     parameters=(
         Parameter("for", "`dns` checks only whether the node can serve DNS.", ("all", "dns")),
@@ -224,7 +223,7 @@ HEALTH: Final = _health(
     "GET /health",
     "Check whether the node needs an operator's attention",
     "The node is healthy, or degraded but still serving.",
-    answer=_HEALTH_TYPES + "HealthResponse",
+    answer=HealthResponse,
     errors={503: "The node is unhealthy and needs attention now."},
 )
 METRICS: Final = Operation(

@@ -2,9 +2,50 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Literal
 
 import msgspec
+
+
+class HealthState(StrEnum):
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"
+    """The node is serving, but an operator should investigate."""
+    UNHEALTHY = "unhealthy"
+    """Something has failed or is about to."""
+
+
+class CheckSummary(msgspec.Struct, frozen=True):
+    name: str
+    status: HealthState = HealthState.HEALTHY
+    reason: str = ""
+    """A description of the problem, or empty if the check passed."""
+
+
+class CheckResult(CheckSummary, frozen=True):
+    """The result of one check."""
+
+    zones: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The zones that the reason is about, if the check lists any."""
+    codes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The codes of the problems that the check has found, as in `/v1/problems`."""
+    hint: str | msgspec.UnsetType = msgspec.UNSET
+    """What to do first. Like `codes`, it is omitted if the reason is hidden."""
+
+
+class ProbeResponse(msgspec.Struct):
+    """The response of `/healthz` and `/readyz`. A 503 also includes `error` and `reason`."""
+
+    status: HealthState
+    ready: bool
+    reasons: tuple[str, ...]
+
+
+class HealthResponse(ProbeResponse):
+    """The response of `/health`. A 503 also includes `error` and `reason`."""
+
+    checks: tuple[CheckResult, ...]
 
 
 class Series(msgspec.Struct, frozen=True):

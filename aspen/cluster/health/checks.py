@@ -6,20 +6,11 @@ Monitors match the names, so those must not change. docs/reference/health.md lis
 
 from __future__ import annotations
 
-from enum import StrEnum
 from typing import Final
 
 import msgspec
 
 from aspen.base.limits import DISK_WARN_PERCENT, FILES_WARN_PERCENT
-
-
-class HealthState(StrEnum):
-    HEALTHY = "healthy"
-    DEGRADED = "degraded"
-    """The node is serving, but an operator should investigate."""
-    UNHEALTHY = "unhealthy"
-    """Something has failed or is about to."""
 
 
 class Check(msgspec.Struct, frozen=True):

@@ -11,8 +11,9 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from aspen.cluster.health import checks
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.checks import Check
 from aspen.cluster.health.report import Code
+from aspen.operations.node_types import HealthState
 from aspen.operations.problems import Severity, SubjectKind
 
 CODES: Final[dict[str, Code]] = {}

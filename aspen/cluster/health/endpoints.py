@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from aspen.cluster.health.checks import CHECKS, Check, HealthState
+from aspen.cluster.health.checks import CHECKS, Check
 from aspen.cluster.health.report import Code, Observation
 from aspen.dns.wire.name import name_to_text
 from aspen.http.permissions import ALL_ZONES
@@ -28,31 +28,14 @@ from aspen.http.server.errors import json_response
 from aspen.http.server.reply import Reply, Response
 from aspen.http.server.routing import Call, Router
 from aspen.operations import admin as operations
+from aspen.operations.node_types import CheckResult, CheckSummary, HealthResponse, HealthState, ProbeResponse
 
 _SEVERITY_ORDER: Final = tuple(HealthState)
 PUBLIC: Final = None
 _OBSERVER: Final = "this node"
 
 
-class _Outcome(msgspec.Struct, frozen=True):
-    name: str
-    status: HealthState = HealthState.HEALTHY
-    reason: str = ""
-    """A description of the problem, or empty if the check passed."""
-
-
-class CheckResult(_Outcome, frozen=True):
-    """The result of one check."""
-
-    zones: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The zones that the reason is about, if the check lists any."""
-    codes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """The codes of the problems that the check has found, as in `/v1/problems`."""
-    hint: str | msgspec.UnsetType = msgspec.UNSET
-    """What to do first. Like `codes`, it is omitted if the reason is hidden."""
-
-
-class CheckOutcome(_Outcome, frozen=True):
+class CheckOutcome(CheckSummary, frozen=True):
     """A result, and who may read its reason."""
 
     resource: str | None = "cluster"
@@ -148,20 +131,6 @@ class Health(msgspec.Struct, frozen=True):
     @property
     def reasons(self) -> tuple[str, ...]:
         return tuple(check.reason for check in self.checks if check.status is not HealthState.HEALTHY)
-
-
-class ProbeResponse(msgspec.Struct):
-    """The response of `/healthz` and `/readyz`. A 503 also includes `error` and `reason`."""
-
-    status: HealthState
-    ready: bool
-    reasons: tuple[str, ...]
-
-
-class HealthResponse(ProbeResponse):
-    """The response of `/health`. A 503 also includes `error` and `reason`."""
-
-    checks: tuple[CheckResult, ...]
 
 
 def add_health(

@@ -14,7 +14,8 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from aspen.base import limits
-from aspen.cluster.health.checks import Check, HealthState
+from aspen.cluster.health.checks import Check
+from aspen.operations.node_types import HealthState
 from aspen.operations.problems import Severity
 
 _NOUNS: Final = {"rule": "forwarding rule"}

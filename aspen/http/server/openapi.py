@@ -14,7 +14,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import fields
 
-from aspen.http.server.routing import resolve_declared
 from aspen.operations import (
     API_KEY,
     JSON,
@@ -156,7 +155,7 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
         spec["parameters"] = [_parameter_spec(parameter) for parameter in operation.parameters]
     if (body := operation.body) is not None:
         required = body.required
-        kind = resolve_declared(body.kind)
+        kind: Any = body.kind
         if required is None:
             required = isinstance(kind, Mapping) or any(field.required for field in fields(kind))
         spec["requestBody"] = {"required": required, "content": _content_spec(body.kind)}
@@ -192,12 +191,11 @@ def _response_spec(description: str, kind: object, headers: Mapping[str, str]) -
     return spec
 
 
-def _types_by_media_type(kind: object) -> dict[str, object]:
+def _types_by_media_type(kind: object) -> Mapping[str, object]:
     """Map each media type of a declared body to its msgspec type or JSON Schema."""
     if kind is None:
         return {}
-    media = kind if isinstance(kind, Mapping) else {JSON: kind}
-    return {media_type: resolve_declared(declared) for media_type, declared in media.items()}
+    return kind if isinstance(kind, Mapping) else {JSON: kind}
 
 
 def _content_spec(kind: object) -> dict[str, Any]:

@@ -11,7 +11,6 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from pkgutil import resolve_name
 from typing import Any, Final
 
 import msgspec
@@ -247,11 +246,6 @@ class Call:
         return data if wait is None else then(wait, lambda _: read()[0])
 
 
-def resolve_declared(kind: object) -> Any:
-    """Return a type or function from an `Operation`, importing it first if it is given as `module:name`."""
-    return resolve_name(kind) if isinstance(kind, str) else kind
-
-
 class Route:
     """An operation and its handler, with precomputed parsers for the parameters and the body."""
 
@@ -266,7 +260,6 @@ class Route:
         self.operation = operation
         self._answer_if_unchanged = answer_if_unchanged
         self._answer_once = None if operation.idempotency is None else answer_once
-        self.answer_type = resolve_declared(operation.answer)
         self.streams = operation.streams
         self._handler = handler
         declares_size = operation.response_bytes not in (0, SIZED_BY_HANDLER)
@@ -289,7 +282,7 @@ class Route:
             self._body = body
             is_json = not isinstance(body.kind, Mapping)
             if is_json:
-                self._decoder = msgspec.json.Decoder(resolve_declared(body.kind))
+                self._decoder = msgspec.json.Decoder(body.kind)
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""

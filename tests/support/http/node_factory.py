@@ -15,13 +15,13 @@ import pytest
 from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.base.tasks import Pace
-from aspen.cluster.health.checks import HealthState
 from aspen.cluster.health.endpoints import CheckOutcome, Health
 from aspen.config import HttpsConfig
 from aspen.config.sections import PkarrConfig
 from aspen.http.server import service
 from aspen.node import bootstrap_node
 from aspen.node.health import NodeHealth
+from aspen.operations.node_types import HealthState
 from aspen.transport.tcp.clients import Clients
 from tests.support.http.http_fakes import Connection
 from tests.support.node_handle import NodeHandle, everything, quiet_node
