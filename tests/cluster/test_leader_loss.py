@@ -11,9 +11,10 @@ from http.client import HTTPConnection
 
 import pytest
 
+from aspen.cluster.health import codes
 from tests.support.e2e.clients import HOST, sign, texts
 from tests.support.e2e.cluster import running, wait_settled
-from tests.support.e2e.forked import with_limits
+from tests.support.e2e.forked import run_aspen, with_limits
 from tests.support.e2e.load import missing_at, put_all
 from tests.support.e2e.processes import session_members
 from tests.support.tiers import scaled
@@ -212,3 +213,4 @@ def test_minority_rejects_writes_serves_dns_and_reports_unhealthy(tmp_path):
             "healthy",
             "healthy",
         )
+        assert f"leader: {codes.NO_LEADER.remedy}" in run_aspen("health", "--addr", last.addr).stderr
