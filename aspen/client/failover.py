@@ -31,10 +31,9 @@ from aspen.client.calls import CLIENT_BUSY, HttpResponse, KvCalls, NodeCalls, No
 from aspen.client.idempotency import KeySequence, hides_outcome, may_still_repeat, refuses_automatic_key
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS, ExtensibleMs
 from aspen.errors import ClientError, ClientOutcomeUnknown, ClientUnavailable, ConfigError
-from aspen.operations import END_IF_STALLED, admin, kv
+from aspen.operations import END_IF_STALLED, admin, idempotency, kv
 from aspen.operations.idempotency import AUTOMATIC
 
-_PATHS_WITH_MIN_REVISION: Final = (kv.SCAN.path, kv.LEASES.path)
 _MAX_COUNTED_FAILURES: Final = 3
 """A node's count of consecutive failures is capped at this value."""
 
@@ -196,10 +195,10 @@ class ClusterCalls(KvCalls):
         # `repeat` means that the caller considers it safe to execute the request twice.
         is_harmless = repeat or method == "GET"
         headers = dict(headers or {})
-        may_repeat = is_harmless or kv.IDEMPOTENCY_KEY.name in headers
+        may_repeat = is_harmless or idempotency.KEY.name in headers
         has_automatic_key = AUTOMATIC in headers
         started_s = time.monotonic()
-        is_monotonic_read = self._monotonic and method == "GET" and path.startswith(_PATHS_WITH_MIN_REVISION)
+        is_monotonic_read = self._monotonic and method == "GET" and _takes_min_revision(path)
         timeout_ms = self._timeout_ms if timeout_ms is None else timeout_ms
         timeout_s = timeout_ms / 1_000
         deadline = started_s + timeout_s
@@ -307,6 +306,10 @@ async def responsive_node(client: NodeCalls | ClusterCalls) -> NodeCalls:
     await client.call("GET", admin.HEALTHZ.path)
     node: NodeCalls = client._nodes.current
     return node
+
+
+def _takes_min_revision(path: str) -> bool:
+    return path.startswith((kv.SCAN.path, kv.LEASES.path))
 
 
 def _requested_wait_ms(query: Query | None) -> int:
