@@ -15,7 +15,7 @@ def front_end_workers(pid: int) -> list[int]:
     workers = []
     for process in process_tree(pid):
         with suppress(*PROCESS_GONE):
-            if b"aspen.pkarr.front_end" in Path(f"/proc/{process}/cmdline").read_bytes():
+            if b".front_end" in Path(f"/proc/{process}/cmdline").read_bytes():
                 workers.append(process)
     return workers
 

@@ -90,7 +90,7 @@ sys.argv = ["aspen", "node", "compact", "--data-dir", str(data_dir)]
 main()
 """
 CRASH_IN_MIGRATION = """
-from aspen.raft.shell import storage
+from aspen.raft.{package} import storage
 from aspen.state.store.environment import Store
 
 storage.write_to = lambda *_: os._exit(0)
@@ -171,7 +171,8 @@ def test_unmigrated_node_can_be_recovered(data_dir):
 def test_writes_after_a_downgrade_are_kept(release, data_dir, newer):
     """Upgrade and downgrade twice. `WITH_ROOT` leaves a `root` file that refers to pages reused since."""
     tree = newer.tree() if newer else REPOSITORY
-    for leave in (CRASH_IN_MIGRATION, COMPACT):
+    crash = CRASH_IN_MIGRATION.format(package="node" if newer else "shell")
+    for leave in (crash, COMPACT):
         run(tree, leave, data_dir)
         run(release, WRITE_MORE, data_dir)
         with closing(Store.open(data_dir)) as store:
