@@ -68,6 +68,7 @@ def test_pages_show_what_is_overdue_until_it_recovers(page, ui_node, monkeypatch
             shows(page, "hello")
             expect_warning("www.broken.example may have outdated addresses")
             expect_warning("“history expiry” is overdue")
+            expect_warning("Background work is overdue.")
             look(page, "overdue-zone")
 
             other_zone = f"{ui_node.addr}/v1/zones/fine.example/check?overdue=true"

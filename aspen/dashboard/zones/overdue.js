@@ -47,7 +47,7 @@ async function readFindings(zone, signal) {
 /** @param {Finding} finding */
 function findingWarning(finding) {
   const isAlias = finding.rule === "alias-failing";
-  const title = isAlias ? `${stripDot(finding.name)} may have outdated addresses.` : TITLES.tasks;
+  const title = isAlias ? `${stripDot(finding.name)} may have outdated addresses.` : TITLES.background_work;
   return { title, reason: summaryOf(finding) };
 }
 
