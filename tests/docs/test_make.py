@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.support.cli.documented import ROOT, blocks_for, commands_run_by_ci
+from tests.support.cli.documented import ROOT, blocks_for
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.programs import needs
 
@@ -67,11 +67,10 @@ def test_only_test_setup_installs_debian_packages(checkout):
 
 
 def test_one_node_from_a_checkout(request, checkout):
-    run, whole_suite = lines(blocks_for(request)["README.md"][0])
+    (run,) = lines(blocks_for(request)["README.md"][0])
     running = checkout.start(run, READY)
     assert f"{READY}: 1 node," in running.log()
     running.stop()
-    assert whole_suite in commands_run_by_ci()
 
 
 def test_three_nodes_from_a_checkout(request, checkout):
