@@ -85,11 +85,10 @@ COLUMNS: Final = 100
 """The width at which help texts and signatures are wrapped."""
 
 
-def _replace_generated(page: str, blocks: Iterable[str]) -> str:
-    """Return `page` with the text between the markers replaced by the given Markdown blocks."""
-    before, _, rest = page.partition(BEGIN)
-    _, _, after = rest.partition(END)
-    return before + "\n\n".join([BEGIN, *blocks, END]) + after
+def _replace_generated(page: str, *sections: Iterable[str]) -> str:
+    """Return `page` with the text between each pair of markers replaced by a section's Markdown blocks."""
+    texts = ("\n\n".join([BEGIN, *blocks, END]) for blocks in sections)
+    return re.sub(f"{re.escape(BEGIN)}.*?{re.escape(END)}", lambda _: next(texts), page, flags=re.DOTALL)
 
 
 class _Verbatim(str):
@@ -258,7 +257,9 @@ def _setting_default(path: str, field: Any) -> str:
 # --- Python API -------------------------------------------------------------------------------
 
 PACKAGE_INTROS: Final = {
-    "aspen.client": "These clients use the [HTTP API](http-api.md), and raise subclasses of `ClientError`.",
+    "aspen.client": (
+        "These clients use the [HTTP API](http-api.md), and raise a [`ClientError`](#clienterror) on failure."
+    ),
     "aspen.client.sync": (
         "This module has blocking versions of `Client`, `NodeZones`, `Services`, `Session`, `Lock`, "
         "`Semaphore`, `Election`, `Counter` and `Barrier`. They have the same methods as the originals, and "
@@ -277,15 +278,15 @@ PACKAGE_INTROS: Final = {
 
 CLIENT_CLASSES: Final = (
     "Client",
-    "NodeClient",
-    "NodeZones",
-    "Services",
     "Session",
     "Lock",
     "Semaphore",
     "Election",
     "Counter",
     "Barrier",
+    "Services",
+    "NodeZones",
+    "NodeClient",
 )
 """The main classes of `aspen.client`, in the order of the page. Its other names follow them."""
 
@@ -352,31 +353,34 @@ PUBLIC_ERRORS: Final = (
 
 
 def python_page(page: str) -> str:
-    """Return the Python API page with an up-to-date reference below its introduction."""
+    """Return the Python API page with up-to-date references for the HTTP clients and for the rest."""
     client_objects = _public_objects(aspen.client, first=CLIENT_CLASSES)
     client_objects.remove(sync.SyncClient)
-    packages = {
-        "aspen.client": client_objects,
-        "aspen.client.sync": [sync.SyncClient, *SYNC_RESULTS],
-        "aspen.node": [bootstrap_node, Node],
-        "aspen.api": _public_objects(api, first=API_CLASSES),
-        "aspen.deterministic": _public_objects(deterministic),
-    }
-    blocks = []
     described: dict[Any, str] = {}
-    for package, objects in packages.items():
-        blocks.append(f"## `{package}`")
-        blocks.append(PACKAGE_INTROS[package])
-        for obj in objects:
-            if inspect.isclass(obj):
-                blocks.extend(_class_blocks(obj, described, level=3))
-            else:
-                blocks.extend(_function_blocks(obj.__name__, obj, level=3))
-    blocks.append("## `aspen.errors`")
-    blocks.append("All of these exceptions derive from `AspenError`.")
+    clients = [
+        *_package_blocks("aspen.client", client_objects, described),
+        *_package_blocks("aspen.client.sync", [sync.SyncClient, *SYNC_RESULTS], described),
+    ]
+    rest = [
+        *_package_blocks("aspen.node", [bootstrap_node, Node], described),
+        *_package_blocks("aspen.api", _public_objects(api, first=API_CLASSES), described),
+        *_package_blocks("aspen.deterministic", _public_objects(deterministic), described),
+        "## `aspen.errors`",
+        "All of these exceptions derive from `AspenError`.",
+    ]
     for error in PUBLIC_ERRORS:
-        blocks.extend(_error_blocks(error))
-    return _replace_generated(page, blocks)
+        rest.extend(_error_blocks(error))
+    return _replace_generated(page, clients, rest)
+
+
+def _package_blocks(package: str, objects: list[Any], described: dict[Any, str]) -> Iterator[str]:
+    yield f"## `{package}`"
+    yield PACKAGE_INTROS[package]
+    for obj in objects:
+        if inspect.isclass(obj):
+            yield from _class_blocks(obj, described, level=3)
+        else:
+            yield from _function_blocks(obj.__name__, obj, described, level=3)
 
 
 def _public_objects(module: ModuleType, first: Sequence[str] = ()) -> list[Any]:
@@ -387,7 +391,7 @@ def _public_objects(module: ModuleType, first: Sequence[str] = ()) -> list[Any]:
 
 
 def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[str]:
-    """Describe a class. `described` maps the classes and methods seen so far to the class's heading."""
+    """Describe a class. `described` maps the classes, methods and docstrings seen so far to a heading."""
     heading = f"`{cls.__qualname__}`"
     yield f"{'#' * level} {heading}"
     if cls in described:
@@ -431,7 +435,7 @@ def _class_blocks(cls: type, described: dict[Any, str], level: int) -> Iterator[
         yield f"It shares these members with {link(owner)}: {code_list(names)}."
     for name, method in methods.items():
         if described[method] == heading:
-            yield from _function_blocks(f"{cls.__name__}.{name}", method, level + 1)
+            yield from _function_blocks(f"{cls.__name__}.{name}", method, described, level + 1)
     for name, member in vars(cls).items():
         if inspect.isclass(member) and member.__qualname__ == f"{cls.__name__}.{name}":
             yield from _class_blocks(member, described, level + 1)
@@ -453,15 +457,21 @@ def _documented_methods(cls: type) -> dict[str, Any]:
     return methods
 
 
-def _function_blocks(title: str, member: Any, level: int) -> Iterator[str]:
+def _function_blocks(title: str, member: Any, described: dict[Any, str], level: int) -> Iterator[str]:
     """Yield the heading, signature and docstring of a function, method or property."""
     name = title.rpartition(".")[2]
-    yield f"{'#' * level} `{title}`"
+    heading = f"`{title}`"
+    yield f"{'#' * level} {heading}"
     if isinstance(member, property):
         yield f"A read-only property of type `{inspect.signature(member.fget).return_annotation}`."
     else:
         yield _signature_block(name, member)
-    yield from _docstring_blocks(member.__doc__, name)
+    docstring = member.__doc__ or ""
+    # A single paragraph is quicker to read again than to look up.
+    if "\n\n" in docstring and described.setdefault(docstring, heading) != heading:
+        yield f"It works like {link(described[docstring])}."
+    else:
+        yield from _docstring_blocks(docstring, name)
 
 
 def _signature_block(name: str, function: Any, *, is_constructor: bool = False) -> str:

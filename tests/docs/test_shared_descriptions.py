@@ -149,6 +149,9 @@ def test_every_route_leads_to_exactly_its_responses(document):
     assert KEY_CONFLICTS.partition(":")[2] in errors
     for route, operation, _ in routes(document):
         text = page.introductions[anchor(route)] + "".join(map(page.sections.get, page.with_model(route)))
+        for status, section in re.findall(r"\[(\d+)\]\(#([\w-]+)\)", text):
+            (meaning,) = re.findall(rf"^\| {status} \| (.*) \|$", page.sections[section], re.M)
+            text += f"**{status}**: {meaning}\n"
         for status, response in operation["responses"].items():
             meaning = response["description"].replace(KEY_REUSED, "").removesuffix(KEY_CONFLICTS).strip()
             assert f"**{status}**: {meaning}" in text or f"| {status} | {meaning}" in errors, (route, status)
@@ -185,7 +188,10 @@ def test_a_shared_method_leads_to_its_description():
         (pages.HTTP_PAGE, "`already_applied` or `possibly_incomplete`"),
         (pages.HTTP_PAGE, "breaks a rule, or exceeds the token's permissions"),
         (pages.HTTP_PAGE, "| `negative_ttl_s` |"),
+        (pages.HTTP_PAGE, "Nothing was changed. Body: `DryRun`."),
+        (pages.HTTP_PAGE, "There is no such zone or key."),
         (pages.PYTHON_PAGE, "| `when_all_fail` |"),
+        (pages.PYTHON_PAGE, "Keys that exist at the destination are skipped"),
     ],
 )
 def test_shared_things_are_described_once(path, text):
