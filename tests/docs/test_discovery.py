@@ -1,4 +1,4 @@
-"""Starts nodes with the settings of the guides to peer discovery and NAT relays."""
+"""Starts nodes with the settings of the guide to peer discovery and NAT relays."""
 
 import json
 import re
@@ -96,7 +96,7 @@ def test_nodes_meet_through_a_public_node(request, nat_site):
 
 def test_nodes_connect_through_a_standalone_relay(request, nat_site, tmp_path):
     skip_unless_systemd_boots()
-    unit, start_relay, settings, list_peers = blocks_for(request)["how-to/nat-relays.md"]
+    unit, start_relay, settings, list_peers = blocks_for(request)["how-to/discovery.md"]
     public, one, two = nat_site
     installed, work = tmp_path / "installed", tmp_path / "boot"
     install(installed)

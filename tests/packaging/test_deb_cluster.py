@@ -271,7 +271,7 @@ def test_forwarding_guide(site):
 
 
 def test_queries_guide(site):
-    top, watch, create_tokens, check = scripts("queries.md")
+    top, check, watch, create_tokens = scripts("dashboard.md")
     assert CLIENT in shell(site.first, top)
     shell(site.first, create_tokens)
     check = check.replace("@127.0.0.1 -p 5300", f"@{site.first.host.address} +short")
@@ -285,7 +285,7 @@ def test_queries_guide(site):
     wait_until(is_watched, "the watch shows a query to another node", 60, 1)
     site.first.systemctl("stop watch")
 
-    page = (ROOT / "docs/how-to/queries.md").read_text("utf-8")
+    page = (ROOT / "docs/how-to/dashboard.md").read_text("utf-8")
     limit, refuse = re.findall(r"`(aspen config set .*?)`", page)
     shell(site.first, limit)
     shell(site.first, refuse.replace("203.0.113.9", CLIENT))

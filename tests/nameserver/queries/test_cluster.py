@@ -139,7 +139,7 @@ async def test_filtered_watch_sees_every_match(cluster):
 @pytest.mark.parametrize("ending", ["interrupt", "closed pipe"])
 def test_watch_command_ends_quietly(request, cluster, ending):
     node = cluster.node(2)
-    (script,) = blocks_for(request)["how-to/queries.md"]
+    (script,) = blocks_for(request)["how-to/dashboard.md"]
     command = [*ASPEN, *shlex.split(script)[1:], "--addr", cluster.node(1).addr]
     # A background job inherits a SIGINT that is ignored.
     restore_ctrl_c = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)

@@ -14,7 +14,7 @@ import dns.update
 import pytest
 
 from aspen.migrate import Consequence
-from tests.support.cli.documented import blocks_for
+from tests.support.cli.documented import block_with, blocks_for
 from tests.support.lab.lab import Lab
 from tests.support.lab.old_servers import (
     API_KEY,
@@ -443,7 +443,7 @@ zone:
 
 def test_documented_command_moves_knot(request, migration):
     (migration.hosts[BIND].folder / "transfer.key").write_text(f"hmac-sha256:transfer:{secret('transfer')}\n")
-    (script,) = blocks_for(request)["how-to/migrate-other.md"]
+    (script,) = blocks_for(request)["how-to/migrate-bind.md"]
     with migration.knot(KNOT, {"knot.test.zone": zone_text("knot.test")}):
         migration.wait_served(BIND, ["knot.test"])
         printed = migration.shell(BIND, script.replace("/var/lib/", "").replace("192.0.2.9", BIND))
@@ -452,7 +452,8 @@ def test_documented_command_moves_knot(request, migration):
 
 
 def test_documented_command_moves_nsd(request, migration):
-    script = "".join(blocks_for(request)["how-to/migrate-other.md"]).replace("example.com", "one.nsd.test")
+    (move,) = blocks_for(request)["how-to/migrate-bind.md"]
+    script = move + block_with("migrate-bind.md", "zone compare").replace("example.com", "one.nsd.test")
     (migration.hosts[NSD].folder / "transfer.key").write_text(key_clause("transfer"))
     with migration.nsd(BIND, "transfer", [], ["one.nsd.test", "two.nsd.test"]) as nsd:
         migration.wait_served(NSD, ["one.nsd.test", "two.nsd.test"])
@@ -621,7 +622,8 @@ def test_documented_commands_move_powerdns(request, migration):
     commands = ["create-zone example.org ns.example.net", "secure-zone example.org"]
     with migration.powerdns("disable-axfr=yes", commands):
         migration.wait_served(POWERDNS, ["example.org"])
-        move, compare = blocks_for(request)["how-to/migrate-powerdns.md"]
+        (move,) = blocks_for(request)["how-to/migrate-bind.md"]
+        compare = block_with("migrate-bind.md", "zone compare").replace("example.com", "example.org")
         printed = migration.shell(POWERDNS, move)
         migration.shell(POWERDNS, compare.replace("192.0.2.9", POWERDNS))
     assert "all 3 records match" in printed
