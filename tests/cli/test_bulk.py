@@ -11,7 +11,7 @@ from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.dns.wire.name import name_to_text
 from aspen.node.api.zones import ZoneClient
-from tests.support.cli.documented import ROOT, blocks, blocks_for
+from tests.support.cli.documented import block_with, blocks_for
 from tests.support.cli.guides import follow_guide
 from tests.support.cli.runner import aspen
 from tests.support.real_node import node_in_thread, set_limit, url_of
@@ -58,7 +58,7 @@ def test_documented_commands_succeed(request, server, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     create("example.com")
     page = "how-to/bulk-changes.md"
-    Path("records.txt").write_text(blocks(ROOT / "docs" / page)[0].code)
+    Path("records.txt").write_text(block_with("bulk-changes.md", "_dmarc"))
     follow_guide(page, blocks_for(request)[page])
     assert "example.net. 3600 IN MX 10 mail.provider.example." in records("example.net")
 

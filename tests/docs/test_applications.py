@@ -107,7 +107,7 @@ def test_deleted_key_is_restored(request, site):
 
 
 async def test_python_candidate_campaigns_again(request, tmp_path):
-    (program,) = blocks_for(request)["how-to/locks.md"]
+    (program,) = blocks_for(request)["how-to/kv.md"]
     names = {}
     exec(program, names)
     terms = asyncio.Queue()
@@ -127,7 +127,7 @@ async def test_python_candidate_campaigns_again(request, tmp_path):
 
 
 def test_python_program_takes_a_lock(request, site):
-    (program,) = blocks_for(request)["how-to/locks.md"]
+    (program,) = blocks_for(request)["how-to/kv.md"]
     site.client.write("report.py", program.replace("…", site.create_token("report", "keys:nightly-report/")))
     site.client.run(f"{PYTHON} report.py")
     # The lock's own key is gone again.

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/hidden-primary.md, and publishes a catalog as in docs/how-to/catalog-zones.md.
+"""Follows docs/how-to/hidden-primary.md, and publishes a catalog as in docs/how-to/secondary-zones.md.
 
 Three nodes and a real Knot, NSD or BIND secondary have the guide's addresses. The secondary `ns2` is down.
 """
@@ -71,7 +71,7 @@ def kill_leader(nodes: list[HostNode]) -> HostNode:
 def test_secondary_serves_the_zones(request, lab, program, has_catalog):
     blocks = blocks_for(request)
     *create_zone, knot, nsd, bind, restrict, transfer, change = blocks["how-to/hidden-primary.md"]
-    create_catalog, knot_catalog, bind_catalog, create_member = blocks["how-to/catalog-zones.md"]
+    create_catalog, knot_catalog, bind_catalog, create_member = blocks["how-to/secondary-zones.md"]
     configuration = {KnotPeer: knot, NsdPeer: nsd, BindPeer: bind}[program]
     if has_catalog:
         without_zone = re.split(r"^zone\b", configuration, flags=re.MULTILINE)[0]

@@ -62,7 +62,7 @@ def test_node_exchanges_packets_with_the_dht(request, tmp_path):
 
 @needs("dig")
 async def test_bare_keys_resolve(request, tmp_path):
-    settings, commands = blocks_for(request)["how-to/bare-keys.md"]
+    settings, commands = blocks_for(request)[GUIDE]
     stranger = Identity.generate()
     async with AsyncExitStack() as stack:
         dht = stack.enter_context(dht_nodes.running())

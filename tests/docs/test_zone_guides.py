@@ -2,7 +2,6 @@
 
 import shlex
 import subprocess
-from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -28,10 +27,11 @@ def connected_hosts(lab: Lab, **addresses: str) -> list[Host]:
     return hosts
 
 
-def follow_guide_until(host: Host, page: str, last_script: str) -> None:
-    """Run the `aspen` commands that come before a block of the page."""
-    scripts = (block.code for block in blocks(ROOT / "docs" / page) if block.language == "sh")
-    for line in "".join(takewhile(lambda script: script != last_script, scripts)).splitlines():
+def follow_guide_between(host: Host, page: str, first_text: str, last_script: str) -> None:
+    """Run the page's `aspen` commands from the first block with a text, and stop before another block."""
+    scripts = [block.code for block in blocks(ROOT / "docs" / page) if block.language == "sh"]
+    first = next(index for index, script in enumerate(scripts) if first_text in script)
+    for line in "".join(scripts[first : scripts.index(last_script)]).splitlines():
         result = host.aspen(*shlex.split(line)[1:])
         assert result.returncode == 0, f"{line}\n{result.stderr}"
 
@@ -47,18 +47,18 @@ def test_answer_depends_on_the_clients_network(request, lab):
     node.start()
     wait_settled(node)
 
-    (query,) = blocks_for(request)["how-to/split-horizon.md"]
-    follow_guide_until(server, "how-to/split-horizon.md", query)
+    page = "how-to/split-horizon.md"
+    query, private_query = blocks_for(request)[page]
+    follow_guide_between(server, page, "zone create example.com", query)
     wait_until(lambda: inside.run(*query.split()) == "10.0.0.5\n", "the variant is served")
     assert outside.run(*query.split()) == "192.0.2.1\n"
     # The guides rely on `aspen dig` finding a DNS listener that isn't on loopback, as in production.
     assert server.aspen("dig", "www.example.com", "+short").stdout == "192.0.2.1\n"
 
-    (query,) = blocks_for(request)["how-to/private-zones.md"]
-    follow_guide_until(server, "how-to/private-zones.md", query)
-    wait_until(lambda: inside.run(*query.split()) == "10.20.0.9\n", "the private zone is served")
+    follow_guide_between(server, page, "zone create office.lan", private_query)
+    wait_until(lambda: inside.run(*private_query.split()) == "10.20.0.9\n", "the private zone is served")
     for client in (guest, outside):
-        assert "status: REFUSED" in client.run(*query.replace("+short", "").split())
+        assert "status: REFUSED" in client.run(*private_query.replace("+short", "").split())
 
 
 def bind_tool(name: str, arguments: str) -> str:

@@ -52,7 +52,7 @@ def hosting(tmp_path_factory):
     """Start the nodes, and allow external targets as the guide does."""
     with closing(Lab(tmp_path_factory.mktemp("hosting"))) as lab:
         hosting = HostingLab(lab, LIMITS)
-        hosting.shell(block_with("alias.md", "aspen config set"))
+        hosting.shell(block_with("zones.md", "aspen config set"))
         yield hosting
 
 

@@ -60,7 +60,7 @@ def test_members_follow_the_catalog(producer_class, cluster, follower, tmp_path)
 
 
 def test_catalog_commands(request, cluster, follower, tmp_path):
-    consume, confirm, stop, show = blocks_for(request)["how-to/catalog-zones.md"]
+    consume, show, confirm, stop = blocks_for(request)["how-to/secondary-zones.md"]
     with BindProducer(tmp_path, notified=[follower.dns_port]) as producer:
         producer.produce([FIRST])
         run(consume.replace("192.0.2.9", f"{HOST}:{producer.port}"), tmp_path, follower.ports)
