@@ -53,54 +53,41 @@ nav:
           - Run with Docker: how-to/docker.md
           - Run on Kubernetes: how-to/kubernetes.md
           - Replace, add and remove nodes: how-to/membership.md
-          - Configure peer discovery: how-to/discovery.md
-          - Connect nodes behind NAT: how-to/nat-relays.md
+          - Connect nodes across networks and NAT: how-to/discovery.md
           - Deploy across regions: how-to/multi-region.md
           - Back up and restore: how-to/backup.md
           - Upgrade and roll back: how-to/upgrade.md
-          - See what is being queried: how-to/queries.md
           - Get notified of problems: how-to/notifications.md
           - Troubleshoot: how-to/troubleshoot.md
           - Tune performance: how-to/tune.md
-          - Use the dashboard: how-to/dashboard.md
+          - Use the dashboard and watch queries: how-to/dashboard.md
       - Secure:
-          - Control access: how-to/access-control.md
+          - Control access and audit changes: how-to/access-control.md
           - Set up single sign-on: how-to/single-sign-on.md
-          - Read the audit log: how-to/audit-log.md
-          - Rotate secrets: how-to/rotate-secrets.md
+          - Rotate secrets and leaked tokens: how-to/rotate-secrets.md
           - Serve encrypted DNS: how-to/encrypted-dns.md
           - Run behind a proxy or load balancer: how-to/proxies.md
       - DNS:
           - Create and edit zones: how-to/zones.md
-          - Point a name at another with ALIAS: how-to/alias.md
-          - Change many records at once: how-to/bulk-changes.md
+          - Undo changes and edit in bulk: how-to/bulk-changes.md
           - Keep DNS in git: how-to/dns-in-git.md
-          - Manage reverse DNS: how-to/reverse-dns.md
-          - Review and undo changes: how-to/zone-history.md
           - Sign zones with DNSSEC: how-to/dnssec.md
-          - Roll over DNSSEC keys: how-to/key-rollover.md
           - Fail over with health checks: how-to/failover.md
-          - Serve split-horizon DNS: how-to/split-horizon.md
-          - Keep a zone private: how-to/private-zones.md
+          - Serve split-horizon DNS and private zones: how-to/split-horizon.md
           - Run as a hidden primary: how-to/hidden-primary.md
-          - Serve secondary zones: how-to/secondary-zones.md
-          - Use catalog zones: how-to/catalog-zones.md
+          - Serve secondary zones and catalogs: how-to/secondary-zones.md
           - Accept dynamic updates: how-to/dynamic-updates.md
           - Use PowerDNS clients: how-to/powerdns-clients.md
           - Forward other names: how-to/forwarding.md
           - Put a resolver in front: how-to/resolvers.md
       - Migrate:
-          - Migrate from BIND: how-to/migrate-bind.md
-          - Migrate from PowerDNS: how-to/migrate-powerdns.md
-          - Migrate from other name servers: how-to/migrate-other.md
+          - Migrate from BIND, PowerDNS and other servers: how-to/migrate-bind.md
           - Migrate from iroh-dns-server: how-to/migrate-iroh.md
           - Migrate from Consul or etcd: how-to/migrate-consul-etcd.md
       - Applications:
           - Publish pkarr records: how-to/pkarr.md
-          - Resolve bare keys: how-to/bare-keys.md
           - Register services: how-to/services.md
-          - Use the key-value store: how-to/kv.md
-          - Use locks and leases: how-to/locks.md
+          - Use keys, locks and leases: how-to/kv.md
           - Build a Python application: how-to/python-application.md
   - Reference:
       - Interfaces:
@@ -144,4 +131,3 @@ nav:
   - Development:
       - Contributing: contributing.md
       - Architecture: explanation/architecture.md
-      - How variants are stored and signed: explanation/variants.md

@@ -8,6 +8,7 @@ import json
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from itertools import takewhile
 
 import pytest
 from playwright.sync_api import expect
@@ -214,7 +215,8 @@ def test_pkarr_client_publishes_once_its_key_is_allowed(site, tmp_path):
 
 
 def test_zones_guide(site):
-    *edit, check, delete = scripts("zones.md")
+    *edit, check = takewhile(lambda script: "ALIAS" not in script, scripts("zones.md"))
+    delete = block_with("zones.md", "aspen zone delete")
     shell(site.nodes[1], "".join(edit))
     site.wait_for_answer("www.example.com", "192.0.2.1")
     assert "0 problems, 0 warnings" in shell(site.nodes[1], check)
@@ -225,7 +227,7 @@ def test_zones_guide(site):
 
 
 def test_dnssec_guide(site):
-    *sign, check, nsec3, sign_origin, _import_old_keys, sign_main_zone, stop = scripts("dnssec.md")
+    *sign, check, nsec3, sign_origin, _roll_over, _import_keys, sign_main_zone, stop = scripts("dnssec.md")
     shell(site.first, "".join([*sign, nsec3, sign_origin.replace("aspen.test", ORIGIN), sign_main_zone]))
     assert "RRSIG" in shell(site.first, check)
     shell(site.first, stop)

@@ -41,7 +41,7 @@ _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 _UNUSED_KEY: Final = "y" * 52
 _PUT_UNSUPPORTED_STATUSES: Final = frozenset({401, 403, 404, 405, 501})
 _TIMEOUT: Final = aiohttp.ClientTimeout(total=_DOCTOR_TIMEOUT_MS / 1000)
-_NAT_RELAY_HINT: Final = "see docs/how-to/nat-relays.md; a relay with an allowlist may still accept this node"
+_NAT_RELAY_HINT: Final = "see docs/how-to/discovery.md; a relay with an allowlist may still accept this node"
 _UNREACHABLE_HINT: Final = "check the URL and this machine's DNS and firewall, or turn the feature off"
 
 

@@ -106,7 +106,7 @@ RELAY_ON_VOTER: Final = _define(
     "warning",
     "cluster",
     "One voter's failure would cut {members} off from further voters",
-    "Add a second NAT relay to iroh.relay_urls. See docs/how-to/nat-relays.md.",
+    "Add a second NAT relay to iroh.relay_urls. See docs/how-to/discovery.md.",
 )
 MEMBER_BEHIND: Final = _define(
     "member_behind",

@@ -3,6 +3,9 @@
 Those steps may need what an earlier one has destroyed, such as the old addresses of a name, or must know how
 far the attempt got. The handler saves that *before* a command, and it is stored atomically with the next
 command that takes effect. It is deleted when the request is finished.
+
+A half-finished request exposes no record that is private both before and after it, except for the SOA, NS and
+`version` records of a new catalog zone, which lists no zones yet.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The journal holds the changes of each layer, but what a view showed depends on both. So the changes are undone
 in memory for the names that they touched, and the combined records of then and now are compared.
+
+All secondaries of the zone need a full transfer after a variant was replaced by an upload in chunks, and
+after a zone with variants was signed, unsigned, or imported while signed.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ that lists their key or their sender as a secondary, if any. The zone's settings
 Responses are passed to a `send` callback one message at a time. The callback blocks while the client isn't
 reading, which provides backpressure for transfers. A transfer's outcome is logged when the connection reports
 it, through the `Receipt` that the handler returns.
+
+A slow transfer is spooled to the data directory. Without space there, the store grows with every write until
+the transfer ends.
 """
 
 from __future__ import annotations

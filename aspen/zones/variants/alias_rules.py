@@ -3,6 +3,9 @@
 Planning treats a placeholder like any record, but a placeholder belongs to the layer that has the ALIAS. If a
 variant relied on the zone's placeholder, or stored one for the zone's ALIAS, a later change to the zone would
 leave the view with the wrong records.
+
+While the zone's ALIAS has no addresses, a view that overrides or hides it may still serve the zone's HINFO
+placeholder. Only deleting the whole name in the view ensures NXDOMAIN.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The queries that the periodic DS checks cause, for zones below a parent with 13 servers, as `com` has.
 
 The leader's real tasks run with a simulated clock, and canned replies stand in for the network.
+
+A check takes 13 queries to the parent's servers, and 27 to the resolver. In this simulation, 10,000 secure
+zones cause 21,700 and 45,000 such queries an hour.
 """
 
 from collections import Counter
