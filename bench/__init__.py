@@ -3,9 +3,10 @@
 `python -m bench` runs them one after another, and `python -m bench.relay` runs a single one.
 `bench.endpoints` takes ten minutes and `bench.dashboard` needs Chromium, so they run only on request.
 
-Each result is printed as one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<x/y>`. Rounds alternate
-between Aspen and the peer, so that noise affects both equally, and the results are medians. If `bench.size`
-or `bench.storm` can't measure a value, it prints `failed` instead and continues.
+Each result is printed as one line: `bench: <name> aspen=<x> peer=<y> (<peer>) ratio=<r>`. A ratio above 1
+favors Aspen, so it is y/x where lower is better. Rounds alternate between Aspen and the peer, so that noise
+affects both equally, and the results are medians. If `bench.size` or `bench.storm` can't measure a value, it
+prints `failed` instead and continues.
 """
 
 import os

@@ -16,6 +16,7 @@ from aspen.base.z32 import encode_key
 from aspen.dns.wire.cookie_secrets import CookieSecrets
 from aspen.dns.wire.cookies import CookieMaker
 from bench.dns_servers import HOST, ORIGIN, ZONE, Server, cpu_s, wire_name
+from bench.ratios import ratio_text
 
 SERVER_CORE = 0
 LOAD_CORE = 1
@@ -180,9 +181,9 @@ def medians(runs: Sequence[Figures]) -> Figures:
 
 
 def report(name: str, ours: float, theirs: float, peer: str, digits: int) -> None:
-    ratio = ours / theirs if theirs else float("nan")
+    ratio = ratio_text(name, ours, theirs)
     print(
-        f"bench: {name} aspen={ours:.{digits}f} peer={theirs:.{digits}f} ({peer}) ratio={ratio:.2f}",
+        f"bench: {name} aspen={ours:.{digits}f} peer={theirs:.{digits}f} ({peer}) ratio={ratio}",
         flush=True,
     )
 

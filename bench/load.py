@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench.dns_servers import cpu_s
+from bench.ratios import ratio_text
 from bench.traffic import build_generator, prepared_run
 
 Figures = dict[str, float]
@@ -83,5 +84,4 @@ def figure_text(name: str, ours: float, theirs: float | None, peer: str) -> str:
     text = f"{name} aspen={ours:.{digits}f}"
     if theirs is None:
         return text
-    ratio = f"{ours / theirs:.2f}" if theirs else "-"
-    return f"{text} peer={theirs:.{digits}f} ({peer}) ratio={ratio}"
+    return f"{text} peer={theirs:.{digits}f} ({peer}) ratio={ratio_text(name, ours, theirs)}"

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 from typing import NamedTuple
 
+from bench.ratios import ratio_text
+
 PROBE_KINDS = ("get", "put")
 
 
@@ -80,7 +82,7 @@ def unanswered(samples: Sequence[Sample], now: float) -> list[Sample]:
 def line(name: str, ours: float | None, theirs: float | None, peer: str, digits: int) -> str:
     """Format a result like the other benchmarks do. A missing value is shown as `failed`."""
     values = ("failed" if value is None else f"{value:.{digits}f}" for value in (ours, theirs))
-    ratio = f"{ours / theirs:.2f}" if ours is not None and theirs else "-"
+    ratio = ratio_text(name, ours, theirs)
     return "bench: {} aspen={} peer={} ({}) ratio={}".format(name, *values, peer, ratio)
 
 

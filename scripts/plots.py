@@ -17,7 +17,7 @@ from html import escape
 from pathlib import Path
 from typing import Any, Final
 
-from bench import mix, requests
+from bench import mix, ratios, requests
 from bench.dns_load import Figures
 
 Figure = dict[str, Any]
@@ -190,7 +190,6 @@ DISPLAY_NAMES: Final = {
     "without a flood": "Undisturbed",
     "without changes": "Undisturbed",
 }
-LOWER_IS_BETTER: Final = ("_us", "_ms", "_s", "_mib", "_kib", "_bytes", "_failed", "_failed_percent")
 WIDTH: Final = 800
 ROW: Final = 26
 LEFT: Final = 350
@@ -221,9 +220,7 @@ def missing_results(results: Results) -> list[str]:
 
 
 def factor(figure: Figure) -> float:
-    """Return the ratio to the peer, inverted where lower is better, so that above 1 always favors Aspen."""
-    ratio: float = figure["aspen"] / figure["peer"]
-    return 1 / ratio if figure["name"].endswith(LOWER_IS_BETTER) else ratio
+    return ratios.ratio(figure["name"], figure["aspen"], figure["peer"])
 
 
 def svg(results: Results) -> str:

@@ -18,6 +18,7 @@ import plots
 from bench import endpoints, proxies, relay, storm
 from bench import size_figures as size
 from bench.__main__ import figure
+from bench.load import figure_text
 from bench.size_figures import Measured, Sample, Wait
 from bench.size_operations import stages
 from bench.traffic import Certificate
@@ -43,6 +44,11 @@ def test_figures_are_parsed_from_benchmark_output():
     assert figure("bench: put_3 aspen=3000 peer=1500.5 (etcd) ratio=2.00") == compared
     assert figure("bench: snapshot_mb_s aspen=81.5 (900 MB)") == {"name": "snapshot_mb_s", "aspen": 81.5}
     assert figure("# skipped: knot is not installed") is None
+
+
+@pytest.mark.parametrize(("name", "ratio"), [("put_rps", "2.00"), ("put_p50_ms", "0.50")])
+def test_printed_ratio_above_one_favors_aspen(name, ratio):
+    assert figure_text(name, 4, 2, "etcd") == f"{name} aspen=4 peer=2 (etcd) ratio={ratio}"
 
 
 def test_in_flight_and_unanswered_requests_count_as_waiting():
