@@ -83,7 +83,7 @@ class DnsSource:
 _MEDIA_TYPE: Final = "application/pkarr.org/relays#payload"
 _CONFLICT_STATUSES: Final = frozenset({409, 412})
 _MAX_BACKOFF_DOUBLINGS: Final = 20
-_DETAIL_CHARS: Final = 200
+_DETAIL_CHARS: Final = 400
 
 
 class PkarrRelayClient:

@@ -127,6 +127,9 @@ async def test_python_clients_use_the_token_and_never_quote_it(client):
         await client.send("DELETE", "/v1/tokens/fleet")
         with pytest.raises(NetworkError, match=r"/pkarr/\[redacted\] responded with status 403"):
             await relay.find(PACKET.public_key)
+    async with PkarrRelayClient(f"{client.url}/pkarr") as relay:
+        with pytest.raises(NetworkError, match=r"allow this key, or set pkarr\.open_publishing"):
+            await relay.publish(PACKET)
     with pytest.raises(ConfigError, match=r"'relay.test/pkarr/\[redacted\]'"):
         PkarrRelayClient(f"relay.test/pkarr/{token}")
 
