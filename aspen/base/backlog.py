@@ -31,7 +31,6 @@ log = structlog.get_logger("aspen.services.housekeeping")
 # This many slow items of a task don't count towards its concurrency.
 WORK_SLOW_ITEMS: Final = 8
 
-
 LogError = Callable[[str, str], object]
 """Logs the description of an item, and its error."""
 

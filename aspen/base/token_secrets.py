@@ -18,7 +18,6 @@ _TOKEN_SECRET_MIN_CHARS: Final = 32
 # Maximum length of a token secret that the user supplies.
 _TOKEN_SECRET_MAX_CHARS: Final = 128
 
-
 SECRET_FORMAT: Final = re.compile(rf"[A-Za-z0-9_+/=-]{{{_TOKEN_SECRET_MIN_CHARS},{_TOKEN_SECRET_MAX_CHARS}}}")
 _WORDS: Final = re.compile(r"([A-Z]?[a-z]+[_-]){3,}[A-Z]?[a-z]*\d*|[a-z]*[g-z][a-z]*\d*|\d{,38}")
 """Matches words, and numbers of less than 128 bits."""

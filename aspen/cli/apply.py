@@ -23,7 +23,6 @@ _APPLY_SHOWN_LINES: Final = 50
 # The interval between progress messages.
 _APPLY_PROGRESS_MS: Final = 2_000
 
-
 _COLORS: Final = {"+": "green", "-": "red"}
 
 Directory = Annotated[Path, argument("DIR", "The directory with dns.toml and the zone files.")]

@@ -37,7 +37,6 @@ from aspen.operations.registry import ServiceInstance, parse_service, validate_i
 # The request body of a check in such a file may have this size, which fits into one frame of HTTP/2.
 _CHECK_REQUEST_BYTES: Final = 16_384
 
-
 _Count = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 # These are Consul's values.

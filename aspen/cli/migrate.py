@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 # The maximum size of a file that lists zones.
 _MIGRATE_ZONE_LIST_BYTES: Final = 16 << 20
 
-
 app = Group("Move a whole BIND, PowerDNS, Knot, NSD or iroh-dns-server into the cluster.")
 
 _API_KEY_VARIABLE: Final = "PDNS_API_KEY"

@@ -38,7 +38,6 @@ _PKARR_COMMAND_RETRY_MS: Final = 30_000
 # libtorrent nodes reject a packet with a larger DNS message, because they count its length prefix too.
 _DHT_LIBTORRENT_MESSAGE_BYTES: Final = 996
 
-
 SignPacket = Callable[[int], "SignedPacket"]
 """Signs a packet. The argument is the timestamp of the stored packet, in microseconds. The new packet is
 dated now, or just after the stored packet if that is later."""

@@ -34,7 +34,6 @@ CHECK_PROGRESS_MS: Final = 500
 # A message names at most this many addresses.
 _CHECK_LISTED_ADDRESSES: Final = 10
 
-
 Name = Annotated[str, argument("SERVICE", "Name of the service. May contain letters, digits, - and _.")]
 
 

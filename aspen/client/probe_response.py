@@ -19,7 +19,6 @@ from aspen.base import limits
 # It yields to the event loop after this many lines of a response.
 _CHECK_BATCH_LINES: Final = 200
 
-
 _STATUS_LINE: Final = re.compile(rb"HTTP/\d(?:\.\d)?\s+(\d{3})(?!\d)", re.IGNORECASE)
 _CHUNK_SIZE: Final = re.compile(rb"\s*([0-9a-fA-F]+)")
 _CONTENT_LENGTH: Final = re.compile(rb"\+?0*(\d{1,19})")

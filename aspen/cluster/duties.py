@@ -32,7 +32,6 @@ log = structlog.get_logger("aspen.services.housekeeping")
 # At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
 _ZONE_COLLECT_MS: Final = 1_000
 
-
 _RUN: Final = ""
 """The item that stands for a task as a whole."""
 

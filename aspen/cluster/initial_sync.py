@@ -27,7 +27,6 @@ log = structlog.get_logger("aspen.node")
 # delay.
 _INITIAL_SYNC_RETRY_MS: Final = 20
 
-
 MARKER_FILE: Final = "initial-sync"
 
 

@@ -79,7 +79,6 @@ from aspen.state.zones.tables import ZoneTables
 # A backup file is read in blocks of this size.
 BACKUP_READ_BYTES: Final = 262_144
 
-
 Progress = Callable[[Decoder], None]
 
 _RESTORED_FOLDER: Final = "state-1"

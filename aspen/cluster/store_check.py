@@ -46,7 +46,6 @@ _STORE_SLOWEST_SCAN_BYTES_PER_S: Final = 1_048_576
 # A damaged node that fails later than this after its start can still run on its rows, and keeps them.
 _STORE_FAILED_START_MS: Final = 60_000
 
-
 CRASH_FILE: Final = "crash"
 _REMEDY: Final = (
     "Check the disk. Then restore a backup with `aspen cluster restore`, or, if other members are intact, "

@@ -24,7 +24,6 @@ _PKARR_MAX_MIB: Final = 8_192
 DHT_PUBLISH_PER_S: Final = 60
 _DHT_PUBLISH_MAX_PER_S: Final = 1_000
 
-
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 
 DEFAULT_HTTPS_PORT: Final = 8443

@@ -40,7 +40,6 @@ from aspen.identity import EndpointId, parse_endpoint_id
 # Maximum number of components in a dotted TOML key. Parsing time is quadratic in that number.
 CONFIG_KEY_PARTS: Final = 64
 
-
 _SETTING_NAME_END: Final = re.compile("[:, ]")
 
 

@@ -56,7 +56,6 @@ _DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
 # A longer datagram from a resolver is treated as truncated.
 _DNS_UPSTREAM_UDP_BYTES: Final = 4_096
 
-
 _FINAL_RCODES: Final = frozenset({Rcode.NOERROR, Rcode.NXDOMAIN, Rcode.YXDOMAIN})
 """The response codes that say something about the name. After any other, the next resolver is asked."""
 _ERRORS_ABOUT_US: Final = frozenset({EDE_PROHIBITED, EDE_NOT_AUTHORITATIVE})

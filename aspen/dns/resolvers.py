@@ -51,7 +51,6 @@ _DNS_UPSTREAM_TIMER_MS: Final = 10
 # long.
 _DNS_UPSTREAM_LOOP_MS: Final = 1_000
 
-
 ROOT_SERVERS: Final = Question(ROOT, NS)
 _TIMED_OUT: Final = "dns_timeout"
 _UNREACHABLE: Final = "dns_unreachable"

@@ -45,7 +45,6 @@ from aspen.state.kv.validation import validate_key
 # Each of its transactions is tried this many times if it conflicts with other writes.
 _KV_FOLDER_TRIES: Final = 10
 
-
 Write = Callable[[KvTxn], Awaitable[KvTxnResult]]
 _Plan = Callable[[list[KvEntry]], tuple[KvTxn, int]]
 """Returns the transaction for a batch of keys in the current state, and the number of keys that it skips."""

@@ -46,7 +46,6 @@ from aspen.state.ports import Consistency, unwrap_kv
 # Such writes are batched until the previous batch has been applied, but for at most this long.
 _KV_ENTRY_WAIT_MS: Final = 10
 
-
 REVISION_HEADER: Final = "Aspen-Revision"
 _IDEMPOTENCY_KEY: Final = kv.IDEMPOTENCY_KEY.name
 _BATCH_LEVEL: Final = LEVELS[commands.KvBatch]

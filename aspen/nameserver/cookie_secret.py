@@ -28,7 +28,6 @@ _DNS_COOKIE_SECRET_MS: Final = 86_400_000
 # The leader checks at this interval whether the secret is due for rotation.
 _DNS_COOKIE_CHECK_MS: Final = 1_000
 
-
 COOKIE_SECRETS: Final = Setting("dns/cookie-secret", msgpack_codec(CookieSecrets))
 
 

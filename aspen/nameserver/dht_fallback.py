@@ -27,7 +27,6 @@ from aspen.state.packets.overdue import Choice
 # A DNS query for a pkarr key that isn't stored here waits this long for the key to be looked up in the DHT.
 DNS_DHT_WAIT_MS: Final = 2_500
 
-
 _MAX_ATTEMPTS: Final = DNS_CNAME_CHAIN + 2
 """The limit on attempts to answer one query. Every alias in a chain can lead to another unknown key."""
 

@@ -63,7 +63,6 @@ _DOH_MAX_AGE_S: Final = 604_800
 _DOH_REMEMBERED_REPLIES: Final = 8_192
 _DOH_REMEMBERED_REPLY_BYTES: Final = 512
 
-
 DNS_MESSAGE: Final = "application/dns-message"
 DNS_JSON: Final = "application/dns-json"
 _JAVASCRIPT: Final = "application/x-javascript"

@@ -46,7 +46,6 @@ log = structlog.get_logger("aspen.dns.doq")
 # A connection with more unacknowledged reply data than this is closed.
 _DOQ_SEND_BYTES: Final = 1_048_576
 
-
 ALPN: Final = "doq"
 _LENGTH_BYTES: Final = 2
 _STREAM_CLOSED_ERRORS: Final = (RuntimeError, ValueError)  # raised by aioquic for an ended or reset stream

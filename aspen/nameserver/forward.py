@@ -38,7 +38,6 @@ from aspen.transport.sockets import Ancillary
 # A typical query takes about 770 bytes.
 _DNS_UPSTREAM_BACKLOG_BYTES: Final = 768 * 1_024
 
-
 # Byte patterns that must occur in a message that is a transfer request or has a TSIG record. They are
 # searched with `find`, because `in` raises and catches an exception internally.
 _CLASS_IN: Final = b"\x00\x01"

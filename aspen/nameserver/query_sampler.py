@@ -40,7 +40,6 @@ from aspen.nameserver.query_samples import Match, QueryFilter, Report, Sample
 # A busy process collects samples for this long before it reports them.
 _QUERY_REPORT_MS: Final = 100
 
-
 _LABEL_BYTES: Final = 63
 _LAST_NAME_END: Final = HEADER_BYTES + limits.DNS_NAME_BYTES
 _REPORT_S: Final = _QUERY_REPORT_MS / 1_000

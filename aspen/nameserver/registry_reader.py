@@ -25,7 +25,6 @@ from aspen.state.kv.reader import HistoryPosition, LmdbKvSource
 # It reads a service that keeps changing at most this often.
 _SERVICE_CACHE_MS: Final = 200
 
-
 # The memory of the objects for a service, for each key, and for each address or tag, on 64-bit CPython.
 _SERVICE_BYTES: Final = 1_536
 _KEY_BYTES: Final = 448

@@ -47,7 +47,6 @@ DNS_TCP_PIPELINE: Final = 128
 # The maximum number of concurrent slow requests, such as transfers and updates, on one connection.
 _DNS_TCP_DEFERRED: Final = 16
 
-
 _LENGTH_BYTES: Final = 2
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 _FINAL_BATCHES: Final = 8

@@ -85,7 +85,6 @@ from aspen.nameserver.upstream_routes import Route, UpstreamRoutes
 # The maximum number of aliases in one response of a resolver.
 _DNS_UPSTREAM_CNAME_CHAIN: Final = 32
 
-
 AnswerLocally = Callable[[bytes, DnsTransport, bytes], Awaitable[Reply]]
 """Runs the pipeline for a query from a packed address in `forward_for`, after any read barrier."""
 

@@ -74,7 +74,6 @@ log = structlog.get_logger("aspen.dns.worker")
 # A UDP worker reads the packets behind its cached replies again after this time.
 _DNS_CACHE_LIFE_MS: Final = 5_000
 
-
 _TICK_S: Final = DNS_TICK_MS / 1_000
 _CACHE_LIFE_TICKS: Final = _DNS_CACHE_LIFE_MS // DNS_TICK_MS
 _WAIT_MS: Final = DNS_TICK_MS // 2

@@ -31,7 +31,6 @@ _IDENTITY_RETRY_MS: Final = 1_000
 # The restart is delayed by this long, so that the HTTP response can be sent first.
 _RESTART_PAUSE_MS: Final = 500
 
-
 IDENTITY_FILE: Final = "identity.key"
 NEXT_FILE: Final = "identity.key.next"
 

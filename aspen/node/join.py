@@ -43,7 +43,6 @@ log = structlog.get_logger("aspen.join")
 # when the ticket's issuer has failed, or has had this long.
 _JOIN_ISSUER_HEAD_START_MS: Final = 3_000
 
-
 _ANY_NODE_ID: Final = 0
 _WRONG_SECRET: Final = "wrong_cookie"  # noqa: S105  the error code for a wrong cluster secret
 

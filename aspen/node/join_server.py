@@ -45,7 +45,6 @@ log = structlog.get_logger("aspen.join")
 # At most this many rejected requests are logged per minute. All of them are counted.
 _JOIN_LOGGED_PER_MINUTE: Final = 12
 
-
 _NODE_ID_ATTEMPTS: Final = 8
 """How many times to try to claim a free node ID, when other nodes are joining concurrently."""
 _ALL_CLIENTS: Final = ""

@@ -31,7 +31,6 @@ log = structlog.get_logger("aspen.node")
 # If the TCP port can't be bound at startup, the node tries again at this interval.
 _NET_TCP_BIND_RETRY_MS: Final = 2_000
 
-
 _NOT_RAFT: Final = b"\xc1"
 """The first byte of all frames on the Raft connection that aren't Raft messages.
 

@@ -31,7 +31,6 @@ log = structlog.get_logger("aspen.node")
 # Maximum size of the file in which a member records those addresses.
 _OWN_ADDRESSES_FILE_BYTES: Final = 16_384
 
-
 OWN_ADDRESSES_FILE: Final = "own-addresses.json"
 
 

@@ -46,7 +46,6 @@ from aspen.zones.user_zone import json_bytes
 # The values in its results are truncated to this length.
 _SEARCH_VALUE_CHARS: Final = 200
 
-
 _Steps = Generator[None]
 """A scan, which yields after each item so that other requests can be served."""
 

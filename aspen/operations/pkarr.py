@@ -58,7 +58,6 @@ class PacketInfo(msgspec.Struct, frozen=True, omit_defaults=True):
 # The maximum size of the reason that is stored with a key on the allow list or the deny list.
 PKARR_REASON_BYTES: Final = 1_024
 
-
 SIGNED_PACKET: Final = "application/x-pkarr-signed-packet"
 RELAY_PAYLOAD: Final = "application/pkarr.org/relays#payload"
 STORED_NODES: Final = "Pkarr-Dht-Stored-Nodes"

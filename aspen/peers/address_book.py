@@ -27,7 +27,6 @@ _ADDRESS_FAILURE_LIFE_MS: Final = LOOKUP_REFRESH_MS + LOOKUP_MS
 # One error message lists at most this many failing addresses.
 _ADDRESS_FAILURES_SHOWN: Final = 16
 
-
 AUTHENTICATED_SOURCES: Final = ("connected", "inbound")
 """The marks of an authenticated connection's address, which count as the most trusted sources. At most one of
 a peer's addresses has each mark, and only until that address fails."""

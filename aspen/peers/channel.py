@@ -39,7 +39,6 @@ _NET_DUPLICATE_RETRY_MS: Final = 300
 # When a connection breaks, at most this much is resent over QUIC. Raft resends the entries that are missing.
 _NET_TCP_RESEND_BYTES: Final = 65_536
 
-
 _MAX_INBOUND_PER_PEER: Final = 2
 _DIALLING: Final = (LinkState.DIALLING, LinkState.DIALLING_BOTH)
 # A stateless reset triggers an immediate redial only if the connection was older than this.

@@ -45,7 +45,6 @@ from aspen.transport.quic.udp import SocketAddress
 # Only a frame of up to this size can overtake, because it must fit in one datagram.
 _NET_URGENT_FRAME_BYTES: Final = 1_024
 
-
 HANDSHAKE_STREAM: Final = 0  # the dialler's first bidirectional stream (RFC 9000 §2.1)
 FRAME_STREAM: Final = 2  # the dialler's first unidirectional stream
 # Application error codes for CONNECTION_CLOSE (RFC 9000 §20.2).

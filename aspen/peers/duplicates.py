@@ -32,7 +32,6 @@ log = structlog.get_logger("aspen.net")
 # If the first process still sends something this long after the second one appeared, it counts as alive.
 _NET_DUPLICATE_ALIVE_MS: Final = 500
 
-
 _Process = tuple[EndpointId, bytes]
 """A process is identified by its endpoint ID and its incarnation."""
 

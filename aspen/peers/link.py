@@ -57,7 +57,6 @@ NET_DIAL_BACKLOG_BYTES: Final = 1_048_576
 # A peer is reported as unreachable at most once in this interval.
 NET_UNREACHABLE_REPORT_INTERVAL_MS: Final = 100
 
-
 _TICK_S: Final = _NET_PROBE_TICK_MS / 1000
 _MAX_BACKOFF_EXPONENT: Final = 16
 

@@ -31,7 +31,6 @@ from aspen.peers.streams import LENGTH_BYTES, FrameReader
 # One encrypted record carries at most this much plaintext.
 NET_TCP_RECORD_BYTES: Final = 65_536
 
-
 TOKEN_BYTES: Final = 32
 _KEY_BYTES: Final = 32
 _TAG_BYTES: Final = 16

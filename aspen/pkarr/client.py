@@ -46,7 +46,6 @@ _PKARR_PUBLISH_RETRY_MS: Final = 1_000
 # A node re-signs its packet after this time, even if the records haven't changed.
 _PKARR_RESIGN_MS: Final = 86_400_000
 
-
 DEFAULT_ORIGIN: Final = "dns.iroh.link"
 
 

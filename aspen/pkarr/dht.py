@@ -32,7 +32,6 @@ log = structlog.get_logger("aspen.pkarr.dht")
 # After this time, a lookup no longer waits even for those, so that a DNS query gets its answer.
 _DHT_HURRY_MS: Final = 2_000
 
-
 DEFAULT_BOOTSTRAP: Final = (
     "dht.transmissionbt.com:6881",
     "dht.libtorrent.org:25401",

@@ -32,7 +32,6 @@ log = structlog.get_logger("aspen.pkarr.dht")
 # The DHT counts as unreachable after this many attempts to join have failed in a row.
 _DHT_JOIN_ATTEMPTS: Final = 3
 
-
 UNREACHABLE_HINT: Final = "check that the firewall lets IPv4 UDP out, and that the bootstrap nodes are up"
 
 

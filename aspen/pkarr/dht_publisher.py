@@ -55,7 +55,6 @@ _DHT_PUBLISH_BORROW_MS: Final = 1_000
 # If a busy event loop delays publications, the publisher makes up for at most this much lost time.
 _DHT_PUBLISH_CATCH_UP_MS: Final = 250
 
-
 _NOT_STORED: Final = DhtPutResult(node_count=0, newer=None, refusals=())
 
 

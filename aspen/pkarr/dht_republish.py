@@ -50,7 +50,6 @@ _DHT_REPUBLISH_SAVE_DIVISOR: Final = 4
 # The leader queues more packets for the round at this interval.
 _DHT_REPUBLISH_TICK_MS: Final = 1_000
 
-
 _BEFORE_FIRST_KEY: Final = b""
 _QUEUED_RUNS: Final = 2
 """The queue may be filled with enough packets to last this many runs of `DhtRepublish`. The reserve keeps the

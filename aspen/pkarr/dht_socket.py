@@ -33,7 +33,6 @@ _DHT_DATAGRAM_BYTES: Final = 4_096
 # The socket requests a receive buffer of this size. The kernel caps it at net.core.rmem_max.
 _DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
 
-
 _TRANSACTION_BYTES: Final = 4
 
 Reply = krpc.DhtResponse | krpc.DhtError | None

@@ -66,7 +66,6 @@ _PKARR_EVICTION_STEP_DIVISOR: Final = 100
 # Evictions are logged at most once per this interval.
 _PKARR_EVICTION_LOG_MS: Final = 60_000
 
-
 _FLOAT_BYTES: Final = 4
 _TAG_COUNT: Final[int] = 256**TAG_BYTES
 """The number of possible tags. A tag is a short hash of a network or an address (see `relay/capacity.py`)."""

@@ -47,7 +47,6 @@ from aspen.state.zones import apply_change, catalog_members
 # Maximum length of the leader's reason for rejecting a command.
 _PROPOSAL_REASON_CHARS: Final = 200
 
-
 _U64: Final = struct.Struct(">Q")
 _HANDLERS: Final[dict[type, Callable[[ApplyContext, Any], Result]]] = {
     **packets.HANDLERS,

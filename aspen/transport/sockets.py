@@ -30,7 +30,6 @@ from aspen.identity import Address, format_address
 # The kernel buffer size requested for each UDP socket.
 _DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
 
-
 Ancillary = list[tuple[int, int, bytes]]
 """Control messages as `socket.sendmsg` takes them: level, type and data."""
 

@@ -34,7 +34,6 @@ else:
 # Minimum length of a secret that is redacted from the log. Shorter secrets could be ordinary words.
 _LOG_SECRET_CHARS: Final = 8
 
-
 REDACTED: Final = "[redacted]"
 # A value is redacted if its name contains one of these words, as in `admin_token`, `X-Cookie` or `secretKey`.
 _SECRET_WORDS: Final = frozenset(

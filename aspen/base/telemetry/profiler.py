@@ -25,7 +25,6 @@ _PROFILE_FRAMES: Final = 64
 # Maximum number of distinct stacks in a profile. For further stacks, only the innermost frame is kept.
 _PROFILE_STACKS: Final = 20_000
 
-
 _ZONE_LOGIC: Final = tuple(f"/aspen/zones/{name}/" for name in ("edit", "dnssec", "primary", "secondary"))
 _ROUTES: Final = (
     "/aspen/pkarr/",

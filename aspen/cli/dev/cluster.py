@@ -58,7 +58,6 @@ _DEV_READY_MS: Final = 30_000
 # `aspen dev` truncates log lines of its nodes that are longer than this.
 _DEV_LINE_BYTES: Final = 1_048_576
 
-
 HOST: Final = "127.0.0.1"
 MAKE_VARIABLE: Final = "ASPEN_DEV_MAKE"
 """The environment variable in which the Makefile passes the name of the target that runs `aspen dev`."""

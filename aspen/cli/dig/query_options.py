@@ -22,7 +22,6 @@ _DIG_TRIES: Final = 2
 _DIG_TIMEOUT_MAX_MS: Final = 3_600_000
 _DIG_TRIES_MAX: Final = 100
 
-
 _DIG_SPLIT_CHARS: Final = 56
 """By default, dig splits long base64 and hexadecimal fields into chunks of this size."""
 _DOH_PATH: Final = "/dns-query"

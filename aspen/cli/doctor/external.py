@@ -35,7 +35,6 @@ from aspen.pkarr.dht_connection import UNREACHABLE_HINT, DhtState
 # `aspen doctor` waits this long for each external service to respond.
 _DOCTOR_TIMEOUT_MS: Final = 5_000
 
-
 _DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 # The all-zero public key, in z-base-32. Nobody publishes under it, so a working service answers "not found".
 _UNUSED_KEY: Final = "y" * 52

@@ -51,7 +51,6 @@ if TYPE_CHECKING:
 # This is the default TTL of the lease of `aspen kv lock`.
 _LOCK_TTL_MS: Final = 15_000
 
-
 _MAX_TTL_S: Final = 365 * 86_400
 _RENEWALS_PER_TTL: Final = 3
 _OUTPUT_FORMATS: Final = frozenset(

@@ -34,7 +34,6 @@ _KV_IMPORT_MEMORY_BYTES: Final = 64 * 1_048_576
 # This is the maximum size of an export of Consul or etcd, which `aspen kv import` parses in memory.
 _KV_IMPORT_DOCUMENT_BYTES: Final = 512 * 1_048_576
 
-
 _FOREIGN_START: Final = re.compile(r'\s*(\[|\{\s*"(header|kvs|more|count)")')
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "ttl"})
 _IGNORED_FIELDS: Final = frozenset(

@@ -27,7 +27,6 @@ from aspen.cli.kv.terminal import open_terminal, suspend_own_group
 # A command in the background that needs the terminal is resumed at most once in this time.
 _JOB_RESUME_DELAY_MS: Final = 100
 
-
 # These exit codes follow the conventions of the shell.
 _EXIT_NOT_EXECUTABLE: Final = 126
 _EXIT_NOT_FOUND: Final = 127

@@ -29,7 +29,6 @@ _WATCH_RETRY_MAX_MS: Final = 30_000
 # When `aspen kv watch` stops its command, SIGKILL follows SIGTERM after this long.
 _WATCH_COMMAND_GRACE_MS: Final = 2_000
 
-
 _EXIT_TIMED_OUT: Final = 124  # as in timeout(1)
 
 

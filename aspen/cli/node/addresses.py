@@ -31,7 +31,6 @@ log = structlog.get_logger("aspen.cli")
 _ADDRESS_POLL_MS: Final = 500
 _ADDRESS_LOG_MS: Final = 60_000
 
-
 FLOATING_ADDRESS_HINT: Final = (
     "if the address floats between machines, listen on a wildcard address (0.0.0.0 or ::) instead, "
     "or set the sysctl net.ipv4.ip_nonlocal_bind=1 (net.ipv6.ip_nonlocal_bind=1 for IPv6)"

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
 _ADDRESS_MAX_EXTENSION_MS: Final = 120_000
 
-
 app = Group("Run a node, or compact its store.")
 
 _NOT_FROM_UNKNOWN_DAMAGE: Final = (

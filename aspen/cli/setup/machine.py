@@ -28,7 +28,6 @@ from aspen.transport.tls.certificates import SelfSigned
 # The lifetime of a certificate from `aspen setup`.
 _TLS_SETUP_CERTIFICATE_DAYS: Final = 824
 
-
 SERVICE: Final = "aspen.service"
 BACKUP_TIMER: Final = "aspen-backup.timer"
 SEE_LOG: Final = "see `journalctl --unit aspen.service`"

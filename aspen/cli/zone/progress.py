@@ -20,7 +20,6 @@ from aspen.errors import ClientError
 # Progress displays are updated at this interval.
 _CLIENT_PROGRESS_MS: Final = 200
 
-
 _LABELS: Final = {
     "receiving": "records received:",
     "storing": "records stored:",

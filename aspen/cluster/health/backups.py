@@ -29,7 +29,6 @@ _BACKUP_OVERDUE_MS: Final = 2 * 86_400_000
 # The usual interval is taken from this many days with a backup.
 _BACKUP_REMEMBERED_DAYS: Final = 8
 
-
 BACKUPS_FILE: Final = "backups.json"
 _DAY_MS: Final = 86_400_000
 

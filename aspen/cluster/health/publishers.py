@@ -39,7 +39,6 @@ PKARR_REFUSAL_WINDOW_S: Final = 60
 # Refusals are tracked for at most this many clients.
 _PKARR_REFUSED_CLIENTS: Final = 1_024
 
-
 _PER_ADDRESS: Final = "put_per_address"
 _CODES: Final = {
     _PER_ADDRESS: codes.PUBLISHERS_LIMITED,

@@ -20,7 +20,6 @@ log = structlog.get_logger("aspen.check")
 _REPAIRS_KEPT: Final = 100
 _REPAIRS_KEPT_DAYS: Final = 30
 
-
 REPAIRS_FILE: Final = "repairs.json"
 _DAY_MS: Final = 86_400_000
 

@@ -41,7 +41,6 @@ _DNS_MEMBERS_TTL_S: Final = 30
 # The TTL of the names that follow the ready members.
 _DNS_READY_TTL_S: Final = 10
 
-
 _Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 # Relative names in wire format.

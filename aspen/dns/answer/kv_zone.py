@@ -23,7 +23,6 @@ from aspen.dns.zones.zone import MemoryZone, Node, ZoneReader
 # The TTL of TXT records that expose the key-value store.
 _DNS_KV_TTL_S: Final = 5
 
-
 _KV: Final = b"\x02kv"
 
 

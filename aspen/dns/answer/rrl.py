@@ -39,7 +39,6 @@ DNS_RRL_PREFIXES: Final = 4_096
 # A client may receive this many seconds' worth of replies in one burst.
 _DNS_RRL_WINDOW_S: Final = 1
 
-
 RRL_STRIDE: Final = 16
 _MIN_SAMPLES: Final = 8  # For a low limit, the stride shrinks so that reaching it takes this many samples.
 _V4_PREFIX_BYTES: Final = 3

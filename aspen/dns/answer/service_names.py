@@ -36,7 +36,6 @@ from aspen.operations.registry import INSTANCES_LABEL, ServiceInstance, is_label
 # For each service, it also keeps the finished records for this many combinations of origin and tag.
 _SERVICE_CACHE_NODES: Final = 8
 
-
 _SERVICE: Final = b"\x07service"
 _PROTOCOLS: Final = frozenset({b"_tcp", b"_udp"})
 _INSTANCES_LABEL: Final = INSTANCES_LABEL.encode()

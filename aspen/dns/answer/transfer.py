@@ -41,7 +41,6 @@ DNS_TRANSFER_RECORDS: Final = 50
 # The target size of a transfer message. Compression pointers can't reach beyond this offset.
 DNS_TRANSFER_MESSAGE_BYTES: Final = 16_384
 
-
 _SERIAL_MASK: Final = (1 << 32) - 1
 _SERIAL_HALF: Final = 1 << 31
 

@@ -49,7 +49,6 @@ _ZONE_CHECK_DATA_CHARS: Final = 120
 # A check caches the address lookups of this many host names.
 _ZONE_CHECK_TARGETS: Final = 4_096
 
-
 _REPEATED_APEX: Final = "ends in the zone's name twice: is a trailing dot missing?"
 _NO_SUCH_NAME: Final = "there is no such name in this zone: is a trailing dot missing?"
 _NOT_A_HOST_NAME: Final = "isn't a valid host name (RFC 1123 §2.1), so BIND's `check-names` rejects it"

@@ -48,7 +48,6 @@ from aspen.errors import IdentityError
 # A larger reply is not cached.
 DNS_CACHE_ENTRY_BYTES: Final = 16_384
 
-
 # The key of a single name is the name and the shape. Other keys start with a byte that no name starts with.
 _MISSING: Final = b"M"
 _NO_DATA: Final = b"N"

@@ -28,7 +28,6 @@ from aspen.errors import DnsWireError, NetworkError
 # The maximum number of Client Subnet options whose views are remembered.
 _DNS_CACHED_SUBNETS: Final = 4_096
 
-
 _SHAPE_BYTES: Final = 8
 
 

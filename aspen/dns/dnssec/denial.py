@@ -23,7 +23,6 @@ from aspen.dns.zones.zone import WILDCARD, Node, SignedZone
 # This many NSEC3 hashes are cached.
 _DNSSEC_HASHES: Final = 4_096
 
-
 Link = tuple[bytes, Node]
 """One link of the chain: the owner of an NSEC or NSEC3 record, and that owner's DNSSEC records."""
 

@@ -28,7 +28,6 @@ from cryptography.hazmat.primitives.serialization import load_der_private_key
 # This many loaded RSA keys are cached, so that they aren't validated again whenever a zone's key set changes.
 _DNSSEC_RSA_KEYS: Final = 64
 
-
 RSASHA256: Final = 8
 RSASHA512: Final = 10
 ECDSAP256SHA256: Final = 13

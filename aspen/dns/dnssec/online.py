@@ -42,7 +42,6 @@ _DNSSEC_ONLINE_CACHE: Final = 32_768
 # That cache identifies an RRset with more records than this by its hash, instead of keeping the records.
 _DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
 
-
 _TYPES_WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
 """Common types whose RDATA contains no names and is therefore already in canonical form."""
 

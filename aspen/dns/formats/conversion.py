@@ -26,7 +26,6 @@ from aspen.operations.zone_data import Comment, RecordChange
 # A warning about such a file lists this many of the names that it applies to, and only counts the rest.
 _CONVERTED_WARNING_NAMES: Final = 10
 
-
 _NAME: Final = re.compile(r"@|(?:[\w*/.-]|\\.)++", re.ASCII)
 """DNS allows any character in a name, but in these formats any other one is a mistake."""
 _SUBJECT_CHARS: Final = 100

@@ -19,7 +19,6 @@ from aspen.errors import InputError, MasterFileError
 _TABLE_HEADER_LINES: Final = 30
 _TABLE_HEADER_BYTES: Final = 2_048
 
-
 _DELIMITERS: Final = ",;\t|"
 _HEADINGS: Final = {
     "name": (

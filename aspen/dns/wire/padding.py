@@ -13,7 +13,6 @@ from aspen.dns.wire.message import OPT_FIXED_BYTES, add_option, find_opt, option
 # Replies over encrypted transports are padded to a multiple of this size (RFC 8467 §4.1).
 DNS_PADDING_BLOCK_BYTES: Final = 468
 
-
 # EDNS option codes.
 PADDING: Final = 12
 TCP_KEEPALIVE: Final = 11  # Forbidden over QUIC (RFC 9250 §5.5.2).

@@ -38,7 +38,6 @@ TSIG_ALGORITHM_CHARS: Final = 64
 # A transfer may have this many unsigned messages between two signed ones (RFC 8945 §5.3.1).
 TSIG_UNSIGNED: Final = 99
 
-
 _RR_FIXED: Final = struct.Struct(">HHIH")  # Type, class, TTL, RDLENGTH.
 _TIMERS: Final = struct.Struct(">HIH")  # The 48-bit signing time in two parts, and the fudge.
 _TIME_BYTES: Final = 6

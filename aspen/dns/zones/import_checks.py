@@ -22,7 +22,6 @@ from aspen.operations.findings import ZoneFinding, file_problem, file_warning
 # An import remembers this many of the DNSKEY records that it drops, to compare them with imported keys.
 _DNSSEC_PREVIOUS_KEYS: Final = 32
 
-
 _TYPES_WITH_NAMES: Final = frozenset({2, 5, 6, 12, 15, 33, 39, 64, 65})
 """NS, CNAME, SOA, PTR, MX, SRV, DNAME, SVCB, HTTPS."""
 _DNSKEY: Final = 48

@@ -43,7 +43,6 @@ FRONT_END_HANDOVER_PUTS: Final = 16
 # If a client half-closes after incomplete headers, the parser gets this long to report an error.
 _HTTP_PARSER_GRACE_MS: Final = 10
 
-
 _MALFORMED: Final = (400, "bad_request", "the request is not well-formed HTTP/1.1")
 _MAX_LINE_BYTES: Final = defaults.HTTP_HEADER_BYTES
 

@@ -42,7 +42,6 @@ log = structlog.get_logger("aspen.http")
 # A client's request ID is ignored if it is longer than this.
 _REQUEST_ID_CHARS: Final = 64
 
-
 DOCUMENT_PATH: Final = "/openapi.json"
 DASHBOARD_PATH: Final = "/ui"
 _CORS_EXPOSED_HEADERS: Final = ", ".join(

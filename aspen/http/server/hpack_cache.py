@@ -21,7 +21,6 @@ HTTP2_CACHED_BLOCKS: Final = 4_096
 _HTTP2_CACHED_BLOCK_BYTES: Final = 256
 _HTTP2_CACHED_FIELDS: Final = 16
 
-
 Field = tuple[bytes, bytes]
 
 _UNKNOWN: Final = 0

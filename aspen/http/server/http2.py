@@ -42,7 +42,6 @@ _HTTP2_SEND_BUFFER_BYTES: Final = 65_536
 # A response of at most this size takes less memory than its stream, and is left out of that count.
 _HTTP2_UNCHARGED_BYTES: Final = 1_024
 
-
 _SERVER_HEADER: Final = {"Server": SERVER_NAME}
 
 

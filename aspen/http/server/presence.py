@@ -22,7 +22,6 @@ from aspen.http.server.exchange import Exchange
 # within this time, the client counts as disconnected.
 _HTTP_PROBE_ACK_TIMEOUT_MS: Final = 1_000
 
-
 _FIRST_BYTE: Final = b"H"
 """The first byte of `HTTP/1.1 200 OK`. No part of the response has been sent when the check runs."""
 _POLL_S: Final = 0.002

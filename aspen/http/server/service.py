@@ -29,7 +29,6 @@ from aspen.transport.tcp.pool import ConnectionPool, Evictable
 # an export, could exceed the limit by itself and be reset.
 _HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 
-
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 

@@ -48,7 +48,6 @@ log = structlog.get_logger("aspen.http")
 # Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.
 _HTTP_HALF_CLOSED_HEARTBEAT_MS: Final = 250
 
-
 _MAX_EVENT_ID_DIGITS: Final = 19
 _HEADERS: Final = {
     "Content-Type": EVENT_STREAM,

@@ -30,7 +30,6 @@ _QUERY_START_SPREAD_S: Final = 30
 # A watch keeps this many queries for a client that reads slowly.
 QUERY_WATCH_UNREAD: Final = 2_000
 
-
 Members = Mapping[int, str]
 """The names of members, by node ID."""
 

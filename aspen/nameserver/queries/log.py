@@ -32,7 +32,6 @@ log = structlog.get_logger("aspen.dns.queries")
 # Lines are buffered for this long before they are written.
 QUERY_LOG_FLUSH_MS: Final = 200
 
-
 OTHER_ZONES: Final = "other"
 _OTHER_VIEWS: Final = "(other)"  # A view may be called `other`.
 # Without `O_NONBLOCK`, a named pipe with no reader would block the whole node.

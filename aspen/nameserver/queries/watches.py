@@ -39,7 +39,6 @@ from aspen.state.zones.reader import LmdbZones
 # The maximum number of entries that a watch returns at once.
 _QUERY_WATCH_BATCH: Final = 100
 
-
 _QUERY_ONLY_TYPES: Final[tuple[int, ...]] = (0, OPT, *range(128, 256))
 _QUOTED_CHARS: Final = 60
 _ANSWER_CHARS: Final = 256

@@ -41,7 +41,6 @@ _LOOKUP_NODES: Final = 64
 # The maximum size of the file that caches the members' last known addresses.
 _ADDRESS_CACHE_BYTES: Final = 1_048_576
 
-
 SERVICE: Final = "_aspen._udp"
 _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
 _SRV_PORT_OFFSET: Final = 4

@@ -52,7 +52,6 @@ _MDNS_QUERY_MS: Final = 500
 # After multicast DNS fails on a link, it is retried after this delay.
 _MDNS_RETRY_MS: Final = 30_000
 
-
 SERVICE: Final = "_aspen._udp.local."
 SOURCE: Final = "mdns"
 _LABEL_CHARS: Final = 52  # The endpoint ID is the first label of the service name.

@@ -37,7 +37,6 @@ _RELAY_PEER_ABSENT_MS: Final = 10_000
 # A client remembers such reports for at most this many peers.
 _RELAY_ABSENT_PEERS: Final = 1_024
 
-
 Receive = Callable[[bytes, bytes], None]
 """A callback that takes the sender's endpoint ID and the datagram."""
 

@@ -55,7 +55,6 @@ from aspen.identity import Authenticator, EndpointId, Identity, verify
 # The maximum length of a NAT relay's name, which consists of its host and port.
 _RELAY_NAME_BYTES: Final = 261
 
-
 VERSION: Final = 1
 NONCE_BYTES: Final = 32
 KEY_BYTES: Final = 32

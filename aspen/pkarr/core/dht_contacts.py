@@ -25,7 +25,6 @@ _DHT_NODE_BUSY_QUERIES: Final = 3
 # The queries to this many nodes are counted.
 _DHT_PACED_NODES: Final = 8_192
 
-
 _ROUND_TRIP_GAIN: Final = 1 / 16
 """The weight of a new sample in the average round-trip time."""
 

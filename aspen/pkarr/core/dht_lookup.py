@@ -43,7 +43,6 @@ DHT_LOOKUP_CANDIDATES: Final = 256
 # At most this many contacts are used from one response.
 DHT_CONTACTS_PER_ANSWER: Final = 20
 
-
 _INVALID_ID_PENALTY = 1 << 160
 """Added to the distance of a node with an invalid ID. It exceeds any XOR distance between 160-bit IDs."""
 _UNSPECIFIED = "0.0.0.0"  # noqa: S104  (nothing binds it)

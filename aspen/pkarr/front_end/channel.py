@@ -34,7 +34,6 @@ _FRONT_END_READ_DATAGRAMS: Final = 8
 # If the kernel allows no more sockets in transit, the sender tries again at this interval.
 _FRONT_END_RETRY_MS: Final = 20
 
-
 _DESCRIPTOR_BYTES: Final = 4
 _ANCILLARY_BYTES: Final = socket.CMSG_SPACE(limits.FRONT_END_BATCH_SOCKETS * _DESCRIPTOR_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode

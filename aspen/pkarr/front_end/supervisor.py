@@ -37,7 +37,6 @@ _FRONT_END_EXIT_MS: Final = 200
 # A poll lowers the workers' limit per client for at most this many clients.
 _FRONT_END_POLL_CLIENTS: Final = 1_024
 
-
 _WORKERS_ACCEPT: Final = "the workers accept"
 _COMMAND: Final = (sys.executable, "-P", "-m", "aspen.pkarr.front_end")
 """`-P` keeps the working directory out of the import path."""

@@ -51,7 +51,6 @@ from aspen.raft.core.state import RaftState, Role
 # A learner that lags by more entries than this can't be promoted to voter yet.
 RAFT_CATCH_UP_ENTRIES: Final = 1_000
 
-
 InitialMember = tuple[int, bytes, tuple[Address, ...]]
 """The node ID, endpoint ID and addresses of an initial member."""
 

@@ -34,7 +34,6 @@ _RAFT_SLOW_LINK_BYTES_PER_MS: Final = 50
 # An unanswered ReadIndex request is retried after this long.
 RAFT_READ_RETRY_MS: Final = 500
 
-
 _COUNTER_BYTES: Final = 8
 
 _ROUNDS_IN_EXTRA_WAIT: Final = 4

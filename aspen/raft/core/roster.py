@@ -35,7 +35,6 @@ RAFT_REMOVED_MEMBERS: Final = 64
 # A removed member keeps voting this long, because other members may not know of the removal yet.
 _RAFT_REMOVED_VOTES_MS: Final = 10_000
 
-
 CLUSTER_ID_BYTES: Final = 16
 NO_CLUSTER: Final = bytes(CLUSTER_ID_BYTES)
 _ROLES: Final = ("voters", "learners", "voters_outgoing", "learners_next")

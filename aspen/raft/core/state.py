@@ -38,7 +38,6 @@ from aspen.raft.core.progress import joint_committed_index
 # The leader drops proposals while its uncommitted entries exceed this size.
 RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
 
-
 _ROUND_BYTES: Final = 8
 _ROUNDS_REMEMBERED: Final = 64
 

@@ -25,7 +25,6 @@ RAFT_COMMIT_NOTICE_MS: Final = 5
 # client is probably waiting for the commit.
 RAFT_COMMIT_NOTICE_BYPASS_MS: Final = 1_000
 
-
 _FORWARDED_REQUESTS: Final = (MessageType.PROP, MessageType.READ_INDEX)
 
 

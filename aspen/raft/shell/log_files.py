@@ -51,7 +51,6 @@ from aspen.state.store.environment import DISK_FULL_ERRNOS, allocate, private_op
 # A new segment file is started when the current one reaches this size.
 _RAFT_LOG_SEGMENT_BYTES: Final = 16 * 1_048_576
 
-
 _MAGIC: Final = b"ASPENLOG"
 _VERSION: Final = 1
 _SECTOR_BYTES: Final = 512

@@ -32,7 +32,6 @@ _CHECK_BATCH_MS: Final = 200
 # find out whether it lacks the whole address family.
 _CHECK_ROUTE_LOOKUPS: Final = 4
 
-
 _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """These errors say that this node is short of resources, and nothing about the address."""
 _DENIALS: Final = frozenset({errno.EACCES, errno.EPERM})

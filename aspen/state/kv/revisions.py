@@ -37,7 +37,6 @@ from aspen.state.store.environment import TableStore, Txn
 # The store remembers this many such gaps.
 ROLLBACKS_KEPT: Final = 64
 
-
 HEADER: Final = struct.Struct(">QQQQ")
 """The header that precedes a stored value: create revision, mod revision, version and lease."""
 EVENT: Final = struct.Struct(">BQI")

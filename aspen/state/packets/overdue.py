@@ -18,7 +18,6 @@ from aspen.state.packets.table import LmdbPackets, answer_ttls
 DHT_CACHE_MIN_MS: Final = 30_000
 _DHT_CACHE_MAX_MS: Final = 3_600_000
 
-
 _MESSAGE_START = 72
 """The offset of the DNS message in a payload, after the signature and the timestamp."""
 

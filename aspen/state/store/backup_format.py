@@ -39,7 +39,6 @@ _BACKUP_HEADER_BYTES: Final = 65_536
 # Maximum size of a chunk, both compressed and uncompressed.
 _BACKUP_CHUNK_BYTES: Final = SNAPSHOT_FRAME_BYTES
 
-
 MAGIC: Final = b"ASPENBAK"
 VERSION: Final = 1
 _PREAMBLE: Final = struct.Struct(">8sH")

@@ -70,7 +70,6 @@ _LMDB_TABLES: Final = 48
 # A disk with less free space than this counts as full.
 _STORE_MIN_FREE_BYTES: Final = 65_536
 
-
 Txn = Any
 """An `lmdb.Transaction`, or a `SummingTxn` for writing. py-lmdb ships no type information."""
 

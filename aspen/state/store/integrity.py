@@ -34,7 +34,6 @@ _STORE_SCAN_AFTER_ERROR_MS: Final = 300_000
 # Maximum number of attempts to begin a scan between two commits.
 _STORE_PIN_TRIES: Final = 1_000
 
-
 SUSPECT_FILE: Final = "suspect"
 
 

@@ -47,7 +47,6 @@ log = structlog.get_logger("aspen.store")
 # The preloaded store may use this share of the available memory.
 _STORE_PRELOAD_MEMORY_PERCENT: Final = 80
 
-
 _SEGMENT_BYTES: Final = limits.STORE_PRELOAD_SEGMENT_BYTES
 _MIB: Final = 1_048_576
 _MADV_POPULATE_READ: Final = 22

@@ -43,7 +43,6 @@ from aspen.state.store.schema import META_SCHEMA, SCHEMA_WITH_RENEWALS
 # Salvaging a damaged store copies this many pages or large values in one transaction.
 _STORE_SALVAGE_COMMIT_PAGES: Final = 256
 
-
 _ESSENTIAL_TABLES: Final = frozenset({"machine", "settings", "zones", JOURNAL_TABLE})
 """The other tables can't be interpreted without these, which also say who may access the data."""
 _LMDB_FILES: Final = ("data.mdb", "lock.mdb", ROOT_FILE)

@@ -49,7 +49,6 @@ _VARIANT_LONG_SEARCH_NAMES: Final = 4
 # Each process keeps this many NSEC or NSEC3 records of variants decoded, for signed negative answers.
 _VARIANT_CACHED_NSECS: Final = 4_096
 
-
 _ID_BYTES: Final = len(content_prefix(0))
 _NO_CONTENT: Final = 0
 """No content has this ID, so it reads as empty."""

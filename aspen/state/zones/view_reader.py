@@ -25,7 +25,6 @@ from aspen.state.zones.view_definitions import VIEW_DEFINITIONS
 # This many zones in one snapshot keep a cursor and the decoded records of their apex.
 _DNS_REUSED_READERS: Final = 128
 
-
 _PREFIX: Final = VIEW_DEFINITIONS.prefix.encode()
 _RULE_PREFIX: Final = FORWARD_RULES.prefix.encode()
 _CATALOG_SETTING: Final = CATALOG_APEX.name.encode()

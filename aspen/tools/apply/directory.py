@@ -54,7 +54,6 @@ from aspen.zones.signing.denial import parse_nsec3param
 # The maximum size of the TOML file.
 _APPLY_FILE_BYTES: Final = 16 << 20
 
-
 FILE_NAME: Final = "dns.toml"
 ZONES: Final = "zones"
 _INVISIBLE: Final = re.compile(r"[^\S \t]|[\u200b\ufeff]")

@@ -35,7 +35,6 @@ from aspen.tools.migrate.root import Root
 # This much of a file is read to find a zone's serial or a process ID.
 _MIGRATE_FILE_HEAD_BYTES: Final = 65_536
 
-
 _DEFAULT_PID_FILE: Final = "/run/named/named.pid"
 _RELOAD: Final = "Run `rndc reload` first, or restart BIND if it can't rewrite its PID file"
 _RELOAD_OR_ROOT: Final = (

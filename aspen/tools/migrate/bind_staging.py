@@ -26,7 +26,6 @@ from aspen.tools.migrate.root import Root
 # BIND's configuration, or one of its zone files, may include this many files in all.
 _MIGRATE_INCLUDED_FILES: Final = 200_000
 
-
 _COMMENT: Final = rb"(?>(?:\#|//)[^\n]* | /\*.*?(?:\*/|\Z))"
 _STRING: Final = rb'(?:[^"\\]|\\.)*+'
 _PATH_STATEMENT: Final = re.compile(

@@ -43,7 +43,6 @@ from aspen.zones.secondary.transfer_client import build_transfer_query
 # After this many probes without a response, an address sends no more over that transport.
 _MIGRATE_UNANSWERED_PROBES: Final = 2
 
-
 _UPDATE_FLAGS: Final = 5 << 3  # The opcode UPDATE.
 _SERIAL_LEAD: Final = 1 << 30
 """How far the serial of an IXFR is ahead, which is half of what RFC 1982 can compare."""

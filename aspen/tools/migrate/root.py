@@ -16,7 +16,6 @@ from typing import Final
 # A path in the old server's root may lead through this many symbolic links, as in Linux.
 _MIGRATE_SYMBOLIC_LINKS: Final = 40
 
-
 TOP: Final = Path("/")
 
 

@@ -47,7 +47,6 @@ _NET_RESETS_PER_S: Final = 100
 # At most this many datagrams are read in one event loop iteration.
 _NET_DATAGRAM_BATCH: Final = 64
 
-
 _DATAGRAM_MAX_BYTES: Final = 65_536
 _ANCILLARY_BYTES: Final = 2 * socket.CMSG_SPACE(20)  # IP_PKTINFO and IPV6_PKTINFO
 _INITIAL_MIN_BYTES: Final = 1200  # a client's first datagram is padded to this (RFC 9000 §14.1)

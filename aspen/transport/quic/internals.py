@@ -38,7 +38,6 @@ NET_ACK_EVERY: Final = 8
 # An acknowledgement is delayed by up to this long in the hope of piggybacking it on outgoing data.
 _NET_ACK_DELAY_MS: Final = 5
 
-
 VERSION: Final = QuicProtocolVersion.VERSION_1
 CONNECTION_ID_BYTES: Final = 8
 # A peer may open `NET_STREAMS` streams. The QUIC limit adds one for the handshake stream, and doubles the

@@ -20,7 +20,6 @@ from aspen.identity import Address, EndpointId
 # Socket buffers of this size are requested. The kernel may grant less.
 _NET_SOCKET_BUFFER_BYTES: Final = 4 * 1_048_576
 
-
 SocketAddress = Any
 """An address in the `socket` module's format: (host, port) for IPv4, or a 4-tuple for IPv6."""
 

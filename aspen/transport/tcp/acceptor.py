@@ -30,7 +30,6 @@ _TCP_KEEPALIVE_IDLE_S: Final = 120
 _TCP_KEEPALIVE_INTERVAL_S: Final = 10
 _TCP_KEEPALIVE_PROBES: Final = 3
 
-
 _RETRY_S: Final = 0.5
 _DEVICE_NAME_BYTES: Final = 16
 _NO_RESOURCES: Final = "out of file descriptors or memory"

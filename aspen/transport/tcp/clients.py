@@ -13,7 +13,6 @@ from aspen.base.ratelimit import Rate, RateLimiter, keep_latest, rate_limit_key
 # This many addresses of health checkers are remembered, so that their handshakes can get priority.
 _HEALTH_CHECKERS: Final = 256
 
-
 _LOCALHOST: Final = frozenset({"127.0.0.1", "::1"})
 _IPV4_MAPPED_PREFIX: Final = "::ffff:"
 """The prefix of an IPv4 client's address on an IPv6 socket (RFC 4291 §2.5.5.2)."""

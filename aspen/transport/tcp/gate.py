@@ -43,7 +43,6 @@ _TCP_GATE_FIRST_SHARE: Final = 1 / 32
 # The backlog of the second socket that health checkers get if the kernel forbids socket filters.
 _TCP_GATE_SIDE_BACKLOG: Final = 128
 
-
 _QUEUE_IS_FULL: Final = "the queue is full"
 _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
 """Extracts `tcpi_unacked` from `tcp_info`. For a listening socket, it counts the waiting connections."""

@@ -15,7 +15,6 @@ from typing import Final
 # At most this many connections of one listener are served in one event loop iteration.
 _TCP_POLL_BATCH: Final = 256
 
-
 READ: Final[int] = select.EPOLLIN
 WRITE: Final[int] = select.EPOLLOUT
 _BROKEN: Final[int] = select.EPOLLERR | select.EPOLLHUP

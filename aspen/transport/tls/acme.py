@@ -62,7 +62,6 @@ _ACME_SUGGESTION_S: Final = 21_600
 _ACME_SUGGESTION_MIN_S: Final = 60
 _ACME_SUGGESTION_MAX_S: Final = 86_400
 
-
 ChallengeFor = Callable[[str], str]
 """Returns the type of challenge that validates a name."""
 

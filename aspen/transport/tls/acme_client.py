@@ -39,7 +39,6 @@ _ACME_REQUEST_MS: Final = 10_000
 # A Retry-After header from the CA is capped at this value.
 _ACME_RETRY_AFTER_S: Final = 7 * 86_400
 
-
 _BINDING_REQUIRED: Final = "urn:ietf:params:acme:error:externalAccountRequired"
 _RATE_LIMITED: Final = "urn:ietf:params:acme:error:rateLimited"
 _CONNECTION_ERRORS: Final = (

@@ -56,7 +56,6 @@ from aspen.zones.edit.record_changes import add_changes
 # The report lists this many records that mention the address but aren't changed.
 _REPLACE_ADDRESS_MENTIONS: Final = 100
 
-
 _TYPES_THAT_MENTION_ADDRESSES: Final = frozenset(map(type_number, ("TXT", "SPF", "HTTPS", "SVCB", "APL")))
 _ADDRESS_IN_TEXT: Final = re.compile(
     r'(?<![\d.])\d+\.\d+\.\d+\.\d+(?!\.?\d)|(?:(?<=ip6:)|(?<=[=,"\s]))[\da-f]*:[\da-f:.]+', re.IGNORECASE

@@ -86,7 +86,6 @@ _DNSSEC_RENEW_NAMES: Final = 100
 # At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
 _DNSSEC_REENCRYPT_MS: Final = 5_000
 
-
 _EARLIEST_RENEWAL_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S - limits.DNSSEC_REFRESH_S
 """The earliest time, in seconds after signing, at which a signature can be due for renewal."""
 

@@ -70,7 +70,6 @@ log = structlog.get_logger("aspen.dnssec")
 # The TTL of answers from a pkarr origin (a domain that serves pkarr packets) is capped at this value.
 _DNSSEC_ONLINE_MAX_TTL_S: Final = 86_400
 
-
 _RING_NAME: Final = "{}/{:010}"
 """The name of an origin's key ring, from the origin's name and the sequence number."""
 

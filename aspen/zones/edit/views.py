@@ -33,7 +33,6 @@ log = structlog.get_logger("aspen.zones.views")
 # How often a node tries to store a change of views while other nodes keep changing them.
 _VIEW_CHANGE_ATTEMPTS: Final = 20
 
-
 Views = Mapping[str, ViewDefinition]
 
 

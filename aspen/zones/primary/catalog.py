@@ -41,7 +41,6 @@ log = structlog.get_logger("aspen.dns.catalog")
 # One command adds or removes at most this many member zones.
 _CATALOG_CHANGES: Final = 1_000
 
-
 _PLACEHOLDER_NAME: Final = "invalid."
 """The name in the catalog's NS and SOA records. A catalog zone is only transferred, never resolved."""
 

@@ -90,7 +90,6 @@ DNS_UPDATES_REMEMBERED: Final = 4_096
 # deliberate repetition would look like a retransmission.
 _DNS_UPDATES_UNSIGNED_MS: Final = 15_000
 
-
 _QUESTION_FIXED_BYTES: Final = 4
 _EDNS_VERSION_SHIFT: Final = 16
 """The position of the version byte in the TTL field of an OPT record (RFC 6891 §6.1.3)."""

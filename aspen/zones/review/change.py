@@ -43,7 +43,6 @@ from aspen.zones.review.variants import (
 # A change of a view lists this many findings of each rule, because it may affect all zones alike.
 _REVIEW_VIEW_FINDINGS: Final = 5
 
-
 PendingFindings = AbstractAsyncContextManager[list[ZoneFinding]]
 _Found = tuple[ZoneName, ZoneFinding]
 _RECORD_CHECKS: Final = (*RECORD_CHECKS, check_combined_records)

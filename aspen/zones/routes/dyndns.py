@@ -61,7 +61,6 @@ log = structlog.get_logger("aspen.http")
 # The maximum size of the form in a POST request.
 _DYNDNS_BODY_BYTES: Final = 8_192
 
-
 UPDATE: Final = Operation(
     f"GET {DYNDNS_PATH}",
     "Set the addresses of names (dyndns2)",

@@ -36,7 +36,6 @@ from aspen.zones.secondary.catalog_state import ConsumerConfig, active_membershi
 # If this many zones leave a catalog at once, and they are most of its zones, their removal must be confirmed.
 _CATALOG_MASS_REMOVAL: Final = 5
 
-
 _SYNTHESIZED_LABELS: Final = frozenset({b"service", b"kv", b"_udp", b"ns1"})
 """The labels directly below a pkarr origin under which the cluster synthesizes names."""
 

@@ -57,7 +57,6 @@ _DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
 # The timeout for connecting to a primary.
 _DNS_TRANSFER_CONNECT_MS: Final = 5_000
 
-
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
 _OPT_WITH_EXPIRE: Final = opt_record(

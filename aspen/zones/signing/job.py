@@ -70,7 +70,6 @@ from aspen.zones.signing.variants import (
 _DNSSEC_SIGN_NAMES: Final = 4
 _DNSSEC_SIGN_SLICE_MS: Final = 0.35
 
-
 # Chunks are small because concurrent writes have to wait while a chunk is applied.
 _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 4
 _FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES

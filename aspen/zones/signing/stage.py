@@ -56,7 +56,6 @@ from aspen.zones.signing.whole_zone import PRESIGNED_READ_ONLY, FullZoneSigner, 
 # Up to this many changes from different requests are batched into one command.
 _DNSSEC_BATCH_CHANGES: Final = 200
 
-
 _DNSKEY_IN_UNSIGNED_ZONE: Final = ZoneResult(
     ZoneStatus.REFUSED,
     rule=SIGNED,

@@ -41,7 +41,6 @@ BOOTSTRAP_MAX_BALLOT: Final = 2**63 - 1
 # The maximum size of a bootstrap message.
 BOOTSTRAP_FRAME_BYTES: Final = 65_536
 
-
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 Ballot = Annotated[int, msgspec.Meta(ge=1, le=BOOTSTRAP_MAX_BALLOT)]
 """The sequence number of a proposal. Each proposer numbers its own proposals."""

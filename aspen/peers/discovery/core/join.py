@@ -52,7 +52,6 @@ from aspen.peers.discovery.core.gossip import KEY_BYTES, SIGNATURE_BYTES, Addres
 # This much clock skew is tolerated when a ticket's validity period is checked.
 TICKET_SKEW_S: Final = 300
 
-
 PREFIX: Final = "aspen"
 SIGNED_PREFIX: Final = "aspensigned"
 SETUP_PREFIX: Final = "aspensetup"

@@ -20,7 +20,6 @@ from aspen.operations.checks import CheckConfig
 # The maximum length of a check's URL, and of the text that a response must contain.
 _CHECK_TEXT_CHARS: Final = 1_000
 
-
 _VISIBLE_ASCII: Final = re.compile(r"[!-~]+")
 _HOST: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f:.]+")
 

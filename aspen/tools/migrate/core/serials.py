@@ -17,7 +17,6 @@ from aspen.dns.answer.transfer import may_be_newer
 # server may still be changing the zone, and must not reach the same serial with other content.
 _MIGRATE_SERIAL_MARGIN: Final = 100
 
-
 _SERIALS: Final = 1 << 32
 
 

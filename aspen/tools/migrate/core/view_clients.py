@@ -28,7 +28,6 @@ from aspen.tools.migrate.core.findings import Consequence, Finding
 # If BIND lets at most this many adjacent addresses transfer or update a view, they become its secondaries.
 _MIGRATE_SECONDARY_NETWORK_ADDRESSES: Final = 8
 
-
 _INVALID_IN_NAME: Final = re.compile(r"[^a-z0-9_-]+")
 _NUMBER_CHARS: Final = 4
 """The room for a suffix such as `-2`, which makes a name unique."""
