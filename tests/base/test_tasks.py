@@ -85,5 +85,8 @@ async def test_thread_is_other_work_unless_the_task_has_waited(monkeypatch):
     assert await other_work.is_waiting()
 
     other_work.watch_threads()
-    await asyncio.to_thread(time.sleep, 0.001)
+    # A thread that finished at once wouldn't make this task wait.
+    has_waited = threading.Event()
+    asyncio.get_running_loop().call_soon(has_waited.set)
+    await asyncio.to_thread(has_waited.wait)
     assert not await other_work.is_waiting()

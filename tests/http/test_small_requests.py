@@ -116,6 +116,7 @@ async def test_every_handler_that_streams_declares_it(nodes):
         "GET /v1/folders/export": {"params": {"prefix": "a/"}},
         "GET /v1/packets/watch": {"params": {"key": ALICE.z32}},
         "POST /api/v1/servers/localhost/zones": {"json": new_zone},
+        "POST /v1/plan": {"json": {"requests": []}},
     }
     statuses = {}
     async with aiohttp.ClientSession(node.url, headers=AS_ADMIN | {"X-API-Key": ADMIN}) as session:

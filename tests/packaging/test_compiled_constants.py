@@ -19,7 +19,9 @@ OVERRIDES = {
 @pytest.mark.parametrize("method", OVERRIDES)
 def test_inlined_limit_cannot_be_overridden(monkeypatch, method):
     before = limits.TLS_SWEEP_MS
-    with pytest.raises(pytest.fail.Exception, match=r"no effect on the compiled module aspen\.tls\.listener"):
+    with pytest.raises(
+        pytest.fail.Exception, match=r"no effect on the compiled module aspen\.transport\.tls\.listener"
+    ):
         OVERRIDES[method](monkeypatch, "TLS_SWEEP_MS")
     assert before == limits.TLS_SWEEP_MS
 

@@ -181,7 +181,7 @@ def with_memlock_limit(limit_bytes: int, command: list[str]) -> list[str]:
 
 OUTGROW_THE_LIMIT = """
 import sys, time
-from aspen import limits
+from aspen.base import limits
 limits.STORE_PRELOAD_SEGMENT_BYTES = 65_536
 limits.STORE_PRELOAD_POLL_MS = 10
 from aspen.state.store.environment import Store

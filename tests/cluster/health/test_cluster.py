@@ -115,7 +115,7 @@ def test_token_sees_only_what_it_may_read(scene):
 
 def test_member_that_is_connected_but_silent_is_a_problem(scene, monkeypatch):
     set_limit(monkeypatch, "PROBLEMS_MEMBER_TIMEOUT_MS", 200)
-    with patch.object(scene.victim.problems._frames, "receiver", None):
+    with patch.object(scene.victim.problems._requests, "_answer", None):
         [problem] = scene.wait_for("member_unreachable")
         assert problem["summary"] == "ns3 is unreachable: it didn't answer."
         assert scene.wait_for("member_unreachable") == [problem]

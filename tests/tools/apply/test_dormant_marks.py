@@ -23,11 +23,11 @@ async def zones(site: Site) -> None:
     await site.apply()
 
 
-async def import_text(site: Site, zone: str, text: str) -> str:
+async def import_text(site: Site, zone: str, text: str):
     async def chunks() -> AsyncIterator[bytes]:
         yield text.encode()
 
-    return str(await site.zones.import_zone(zone, chunks))
+    return await site.zones.import_zone(zone, chunks)
 
 
 @pytest.mark.parametrize(("zone", "head"), [("a.test", HEAD), ("a.test..inside", "")])
@@ -51,10 +51,11 @@ async def test_a_bad_mark_is_a_warning(site: Site, is_pasted: bool) -> None:
         MARK,
     ]
     text = HEAD + "".join(entries)
-    result = str(await (site.zones.paste("a.test", text) if is_pasted else import_text(site, "a.test", text)))
-    for number, line in enumerate(text.splitlines(), 1):
-        is_reported = f"'line': {number}, 'reason': '{IGNORED}" in result.replace('"', "'")
-        assert is_reported == (";aspen-dormant" in line), result
+    result = await (site.zones.paste("a.test", text) if is_pasted else import_text(site, "a.test", text))
+    reported = {each["line"] for each in result["warnings"] if each["reason"].startswith(IGNORED)}
+    assert reported == {
+        number for number, line in enumerate(text.splitlines(), 1) if ";aspen-dormant" in line
+    }
     (file,) = set((await export(site.client, site.path, force=True)).written) - {"dns.toml"}
     assert (site.path / file).read_text().count("\tALIAS\t") == 4
     assert (await site.apply()).steps == []
@@ -69,7 +70,7 @@ async def test_apply_refuses_a_mark_beside_its_alias(site: Site) -> None:
 async def test_other_warnings_do_not_hide_ignored_marks(site: Site) -> None:
     count = limits.ZONE_FILE_WARNINGS + 2
     text = HEAD + "".join(f"host {100 + n} A 192.0.2.{n}\n" for n in range(count)) + MARK * count
-    for result in (str(await site.zones.paste("a.test", text)), await import_text(site, "a.test", text)):
+    for result in map(str, (await site.zones.paste("a.test", text), await import_text(site, "a.test", text))):
         assert IGNORED in result
         assert "2 more dormant marks" in result
 
@@ -77,4 +78,4 @@ async def test_other_warnings_do_not_hide_ignored_marks(site: Site) -> None:
 async def test_a_mark_without_effect_is_reported(site: Site) -> None:
     assert f"{IGNORED}: a pasted ALIAS" in str(await site.zones.paste("a.test", MARK + ALIAS))
     await import_text(site, "a.test", HEAD + ALIAS)
-    assert "already active" in await import_text(site, "a.test", HEAD + MARK + ALIAS)
+    assert "already active" in str(await import_text(site, "a.test", HEAD + MARK + ALIAS))
