@@ -166,6 +166,7 @@ ZONES = [
     Case(f"GET {ZONE}/export", given=A_ZONE),
     Case(f"GET {ZONE}/source", given=A_ZONE),
     Case("GET /v1/apply-context", varied=False),
+    Case("POST /v1/plan", {"requests": [{"method": "DELETE", "target": ZONE, "body": ""}]}, A_ZONE),
     Case(
         f"PATCH {ZONE}/source",
         {"before": [], "after": [{"name": "ftp.$zone.", "type": "A", "ttl": 60, "data": ["192.0.2.3"]}]},
