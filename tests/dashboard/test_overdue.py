@@ -49,7 +49,7 @@ def test_pages_show_what_is_overdue_until_it_recovers(page, ui_node, monkeypatch
             set_limit(monkeypatch, "HISTORY_ZONE_ENTRIES", 1)
             ui_node.loop.call_soon_threadsafe(ui_node.node.leader_task_runner.wake)
             page.reload()
-            expect_warning("The ALIAS at www.broken.example")
+            expect_warning("www.broken.example. can't follow")
             expect_warning("“history expiry” is overdue")
             look(page, "overdue-overview")
 

@@ -41,7 +41,8 @@ def test_lost_address_is_named_instead_of_the_firewall(lab):
     node.on.readdress(lan, "10.9.0.77/24")
     wait_until(lambda: node.probe("/readyz?for=dns").status == 503, "DNS is not ready")
     report = doctor(node)
-    assert "problem listeners: the machine no longer has the address 10.9.0.1" in report
+    reason = "this node can't be reached where it listens: the machine no longer has the address 10.9.0.1"
+    assert f"problem listeners: {reason}" in report
     assert "firewall" not in report
     assert "address_lost" in problem_codes(node)
     assert "listen_address_lost" in node.log()

@@ -30,7 +30,10 @@ function failingChecks(names) {
 
 /** @param {string[]} names */
 function healthWarnings(names) {
-  return failingChecks(names).map(({ name, reason }) => ({ title: TITLES[name], reason }));
+  return failingChecks(names).map(({ name, reason }) => ({
+    title: TITLES[name],
+    reason: reason.replaceAll("background work is overdue: ", ""), // The title says that.
+  }));
 }
 
 /**

@@ -46,7 +46,7 @@ FAULTS = {
         "transfer",
     ),
     "public_http_responses": Fault(
-        "http/dns/doh.py", "is_private = depends_on_client or ", "is_private = ", "http_cache"
+        "nameserver/doh.py", "is_private = depends_on_client or ", "is_private = ", "http_cache"
     ),
 }
 
