@@ -15,6 +15,8 @@ from aspen.errors import ClientNotFound
 from tests.support.cli.runner import Exit, aspen
 from tests.support.e2e.cluster import running
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(scope="module")
 def addr(tmp_path_factory):

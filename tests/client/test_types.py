@@ -17,6 +17,8 @@ from aspen.operations import kv_responses, kv_types
 from tests.support.cli.documented import ROOT
 from tests.support.real_node import node_in_thread, url_of
 
+pytestmark = pytest.mark.thorough
+
 
 def test_methods_are_annotated_with_the_response_of_their_operation():
     checked = set()

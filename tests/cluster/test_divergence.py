@@ -29,6 +29,8 @@ from aspen.zones.dnssec.verification import SignatureVerification
 from tests.support.real_node import COOKIE, settled, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 SETTINGS = {"cookie": COOKIE, "hash_check_interval_secs": 1, "dns": {"workers": 0}}
 RIGHT = "203.0.113.77"
 WRONG = "202.0.113.77"

@@ -23,6 +23,8 @@ from tests.support.state.signed_packets import packet, somebody
 from tests.support.state.zone_helpers import change_records, create_zone, op
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 ORIGIN = "aspen.example.com"
 
 

@@ -21,6 +21,8 @@ from tests.support.driver.stopped_node import compact, keys_at_start, recover
 from tests.support.state.one_member import OneMember
 from tests.support.state.stores import opened, rows
 
+pytestmark = pytest.mark.thorough
+
 OLD = b"o" * 16
 KEYS = {n: Identity.generate().endpoint_id for n in range(1, 6)}
 MEMBERS = {n: Member(n, key, (("192.0.2.1", 7300 + n),), OLD) for n, key in KEYS.items()}

@@ -12,6 +12,8 @@ from aspen.errors import NoLeader
 from aspen.state.idempotency.commands import Idempotent
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 ZONE = "/v1/zones/a.test"
 POWERDNS = "/api/v1/servers/localhost"
 ZONE_FILE = b"$TTL 300\n@ SOA ns1 h 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"

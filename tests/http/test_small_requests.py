@@ -16,7 +16,7 @@ from tests.support.state.signed_packets import ALICE
 from tests.support.state.zone_helpers import load_zone
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ADMIN = "the admin token of these tests"
 AS_ADMIN = {"Authorization": f"Bearer {ADMIN}"}

@@ -12,7 +12,7 @@ from aspen.errors import ClientError, ClientNotFound, ConfigError
 from tests.support.http.http_fakes import Connection, get
 from tests.support.real_node import COOKIE, config_of
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 TOKEN = "a token that only tests know"
 SELF = "/v1/tokens/self"

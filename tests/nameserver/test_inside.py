@@ -21,6 +21,8 @@ from tests.support.net.proxy_headers import proxy_header
 from tests.support.real_node import HOST, node_in_thread
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 ORIGIN = "aspen.test."
 ORIGINS = (ORIGIN, "aspen.local.", "")
 WEB = f"web.service.{ORIGIN}"

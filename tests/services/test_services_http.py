@@ -22,7 +22,7 @@ from aspen.http.permissions import validate_permissions
 from tests.support.http.node_helpers import set_keys, write_keys
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 INSTANCE = b'{"addresses":["192.0.2.7"]}'
 WAIT = b"GET /v1/services/web?after=%d&wait_ms=60000 HTTP/1.1\r\nHost: localhost\r\n\r\n"

@@ -20,6 +20,8 @@ from aspen.node.api.zones import ZoneClient
 from tests.support.cli.runner import aspen
 from tests.support.real_node import NodeThread, node_in_thread, url_of
 
+pytestmark = pytest.mark.thorough
+
 NS = "--ns ns.example.test."
 VARIANT = "example.com..internal"
 INSIDE, EXCLUDED, GUEST, OUTSIDE = "127.0.1.5", "127.0.1.200", "127.0.1.70", "127.0.2.1"

@@ -14,6 +14,8 @@ from tests.support.e2e.browser import chromium, opened
 from tests.support.real_node import set_limit, url_of
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.thorough
+
 OUTSIDE_A_CLUSTER = {"not_a_member", "member_removed"}
 
 

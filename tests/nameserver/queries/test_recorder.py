@@ -24,6 +24,8 @@ from tests.support.pkarr.small_dht import running, signed_item
 from tests.support.real_node import COOKIE, config_of
 from tests.support.state.signed_packets import packet, somebody
 
+pytestmark = pytest.mark.thorough
+
 EVERYTHING = Selection()
 SECRET = "c2VjcmV0IG9mIHNpeHRlZW4gYnl0ZXM="
 

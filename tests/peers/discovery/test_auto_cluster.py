@@ -15,6 +15,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.real_node import COOKIE, HOST
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 RECORD_FILE = "founding.json"
 
 

@@ -31,6 +31,8 @@ from tests.support.net.peers import soon, visitor
 from tests.support.real_node import COOKIE, url_of
 from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
+pytestmark = pytest.mark.thorough
+
 STRANGER = Identity.from_seed(b"s" * 32)
 OTHER_COOKIE = "another-cookie-entirely"
 ALPN = "aspen-ticket/1"

@@ -12,6 +12,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.real_node import COOKIE, set_limit
 from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def patient_search(monkeypatch):

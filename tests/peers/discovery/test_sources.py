@@ -14,6 +14,8 @@ from tests.support.e2e.ports import free_port
 from tests.support.real_node import COOKIE, HOST
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 
 def dns_discovery(member) -> dict:
     url = f"dns://{format_address(member.dns_address)}"

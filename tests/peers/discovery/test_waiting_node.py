@@ -18,6 +18,8 @@ from tests.support.http import http_fakes
 from tests.support.real_node import COOKIE, HOST, config_of, real_node, set_limit, url_of
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 REASON = "this node is waiting to join a cluster: found 1 of 2 nodes"
 
 

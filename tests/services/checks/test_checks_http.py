@@ -21,7 +21,7 @@ from tests.support.e2e.ports import free_port
 from tests.support.lab.failover import make_certificate
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 A = "127.0.0.1"
 B = "127.0.0.2"

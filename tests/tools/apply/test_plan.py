@@ -14,6 +14,8 @@ from tests.support.real_node import real_node, url_of
 from tests.support.waiting import eventually
 from tests.tools.apply.test_apply import HEAD, VARIANT, VIEW, ZONE, Site, site
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["site"]
 
 SIGNED = 'dnssec.parents = ["127.0.0.1:5399"]\n'

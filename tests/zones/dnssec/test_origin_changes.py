@@ -16,6 +16,8 @@ from tests.support.real_node import real_node, url_of
 from tests.support.state.zone_helpers import change_records, create_zone, op
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.thorough
+
 ZONE = "example.com"
 SECURE = "; fully validated"
 INSECURE = "; unsigned answer"

@@ -16,7 +16,7 @@ from tests.support.node_handle import NodeHandle
 from tests.support.real_node import set_limit
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 GUEST = "127.0.0.3"
 """This client is in `forward_for` but in no view. `OUTSIDE` is in the view, but not in `forward_for`."""

@@ -25,7 +25,7 @@ from tests.support.state.zone_helpers import (
     primary_reply,
 )
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 NAME = "example.com."
 WWW = "www.example.com."

@@ -41,7 +41,7 @@ from tests.support.state.zone_helpers import (
 )
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ODD_TYPES = r"""
 alias 60 CNAME www.zone.example.

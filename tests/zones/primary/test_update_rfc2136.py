@@ -44,7 +44,7 @@ from tests.support.state.zone_helpers import (
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 WWW = name_from_text("www.zone.example.")
 A = dns.rdata.from_text("IN", "A", "192.0.2.1").to_wire()

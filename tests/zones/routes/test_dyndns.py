@@ -6,7 +6,7 @@ import json
 import pytest
 from structlog.testing import capture_logs
 
-pytestmark = pytest.mark.both_loops
+pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 ZONE = "/v1/zones/dyn.test"
 HOME = "hostname=home.dyn.test"
