@@ -8,17 +8,17 @@ import hashlib
 import pickle
 import sys
 import time
-from collections.abc import Callable
-from itertools import permutations
+from collections.abc import Callable, Collection
 from typing import Any
 
 import libtorrent as lt
 
 WAIT_S = 15.0
+_ALERTS = lt.alert.category_t
 _SETTINGS = {
     "enable_dht": True,
     **dict.fromkeys(("enable_lsd", "enable_upnp", "enable_natpmp"), False),
-    "alert_mask": lt.alert.category_t.dht_notification | lt.alert.category_t.dht_operation_notification,
+    "alert_mask": _ALERTS.dht_notification | _ALERTS.dht_operation_notification | _ALERTS.status_notification,
     "dht_bootstrap_nodes": "",
     # Allow one routing table entry per address. Two nodes share the address that the tests query from, so no
     # node adds the test client, which never responds and would cause timeouts.
@@ -46,10 +46,8 @@ class Sessions:
             host = f"127.0.{max(0, number - 1)}.1"
             session = lt.session({**settings, "listen_interfaces": f"{host}:0"})
             self._sessions[host, _port_of(session)] = session
-        for address, other in permutations(self._sessions, 2):
-            self._sessions[address].add_dht_node(other)
-        for session in self._sessions.values():
-            _wait_for_others(session, min(size - 2, 16))
+        for address, session in self._sessions.items():
+            _introduce(session, self._sessions.keys() - {address}, min(size - 2, 16))
         return list(self._sessions)
 
     def stop(self, address: Address) -> None:
@@ -77,17 +75,22 @@ class Sessions:
 
 
 def _port_of(session: lt.session) -> int:
+    """Return the UDP port. It differs from `listen_port()` if another socket has that number."""
+    tcp = lt.socket_type_t.tcp
+    return _wait(session, lt.listen_succeeded_alert, lambda each: each.socket_type != tcp).port
+
+
+def _introduce(session: lt.session, others: Collection[Address], count: int) -> None:
+    """Introduce the other nodes until the routing table has `count` of them."""
     deadline = time.monotonic() + WAIT_S
-    while not (port := session.listen_port()):
-        assert time.monotonic() < deadline, "libtorrent doesn't listen"
-        time.sleep(0.005)
-    return port
-
-
-def _wait_for_others(session: lt.session, count: int) -> None:
-    """Wait until the routing table has `count` nodes."""
+    repeat_at = 0.0
     known = 0
     while known < count:
+        assert time.monotonic() < deadline, f"a node knows only {known} others"
+        if time.monotonic() >= repeat_at:  # A node that hasn't started its DHT yet ignores the others.
+            repeat_at = time.monotonic() + 1
+            for other in others:
+                session.add_dht_node(other)
         session.post_dht_stats()
         stats = _wait(session, lt.dht_stats_alert, lambda _: True)
         known = sum(bucket["num_nodes"] for bucket in stats.routing_table)
@@ -96,7 +99,7 @@ def _wait_for_others(session: lt.session, count: int) -> None:
 def _wait(session: lt.session, kind: type, matches: Callable[[Any], bool]) -> Any:
     deadline = time.monotonic() + WAIT_S
     while time.monotonic() < deadline:
-        session.wait_for_alert(200)
+        time.sleep(0.005)  # `wait_for_alert` returns an alert that libtorrent's thread may move meanwhile.
         for alert in session.pop_alerts():
             if isinstance(alert, kind) and matches(alert):
                 return alert
