@@ -124,8 +124,9 @@ class StateHashChecks:
 def _scan_and_hash(version: Version, aborted: threading.Event) -> bytes | None:
     """Damaged rows are hashed too: if the hashes still agree, the fault may lie with the check itself."""
     for _ in version.verify(allow_damage=True):
-        if aborted.wait(STORE_SCAN_SLEEP_MS / 1000):
+        if aborted.is_set():
             return None
+        time.sleep(STORE_SCAN_SLEEP_MS / 1000)
     try:
         return hash_state(version.txn, version.tables, aborted)
     except Exception as error:  # A damaged renewal journal can fail to decode in any way.

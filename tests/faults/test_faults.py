@@ -13,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from aspen.state.store.durable_root import ROOT_FILE
 from tests.support.faults import service_checks, testbed
 from tests.support.faults.availability import Outages
 from tests.support.faults.checker import linearizable, no_ack_without_sync, revisions_in_order
@@ -25,9 +26,8 @@ from tests.support.waiting import wait_until
 
 RUN = Path(__file__).with_name("run.py")
 RUNS = {
-    # Some scenarios assert that there is no election, so a busy machine must not cause one. The clock
-    # scenario runs last: a Python without sem_clockwait(3) adds the shim's hour to its timed waits.
-    "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,one_way_link,stepping_clocks",
+    # Some scenarios assert that there is no election, so a busy machine must not cause one.
+    "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,stepping_clocks,one_way_link",
     "all faults": f"--seconds {scaled(60, nightly=180)} --seed {seeded(1)}",
     "every command on few keys": (
         f"--seconds {scaled(20, nightly=60)} --seed {seeded(1)} --workload keys --faults kill,stop,partition"
@@ -59,6 +59,22 @@ def bed(tmp_path):
         yield bed
     finally:
         bed.end()
+
+
+@pytest.mark.slow
+def test_store_is_synced_after_the_clock_is_set_back(bed):
+    (node,) = bed
+    root = next(node.data_dir.rglob(ROOT_FILE))
+
+    def write_and_await_sync(offset_meanwhile_s):
+        saved = root.read_bytes()
+        assert node.request("PUT", "/v1/kv/key", b"value").status == 200
+        node.request("GET", "/v1/kv/key")  # This gives the syncing thread time to begin its wait.
+        node.step_clock(offset_meanwhile_s)
+        wait_until(lambda: root.read_bytes() != saved, "the store is synced")
+
+    for offset_s in (7_200, 3_600, 0, -3_600):
+        write_and_await_sync(offset_s)
 
 
 @pytest.mark.slow

@@ -189,7 +189,7 @@ class StoreWriter:
         self._on_failure = on_failure
         self._slow_log = slow
         self._traces = AppliedTraces()
-        self._stopping = threading.Event()
+        self._is_stopping = False
         self._jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
         # These jobs have been dequeued but aren't finished yet.
         self._appends: list[AppendJob] = []
@@ -245,7 +245,7 @@ class StoreWriter:
 
     def stop_soon(self) -> None:
         """Make the thread exit after it has finished the queued jobs, or dropped them if the disk is full."""
-        self._stopping.set()
+        self._is_stopping = True
         self._jobs.put(_STOP)
 
     def stop(self) -> None:
@@ -324,7 +324,8 @@ class StoreWriter:
                 if not is_reported:
                     self._on_no_room(error)
                     is_reported = True
-                if self._stopping.wait(limits.RAFT_DISK_FULL_RETRY_MS / 1000):
+                time.sleep(limits.RAFT_DISK_FULL_RETRY_MS / 1000)
+                if self._is_stopping:
                     raise _StoppedWhileFull from None
             finally:
                 self._busy_since = None

@@ -46,6 +46,7 @@ import msgspec
 
 from aspen.base import limits
 from aspen.base.files import sync_directory
+from aspen.base.stop_signal import StopSignal
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import META_SEAL, decode_seal, is_meta_intact, is_outdated
 from aspen.state.store.pages import META_BYTES, MetaPage, PageReader, newest_meta_page
@@ -102,7 +103,7 @@ class DurableRoot:
         """The read transaction that protects the pages of the saved version."""
         self._save_lock = threading.Lock()
         self._has_unsaved_writes = threading.Event()
-        self._closing = threading.Event()
+        self._closing = StopSignal()
         self._thread: threading.Thread | None = None
         self.failure: StorageError | None = None
         """The error that prevented a save, if any. After an error, nothing more may be written."""
@@ -119,9 +120,9 @@ class DurableRoot:
     def _run(self) -> None:
         # Check `_closing` on every iteration. `close` wakes this thread by setting `_has_unsaved_writes`, but
         # the `clear` below may have erased that signal.
-        while not self._closing.is_set():
+        while not self._closing.is_set:
             self._has_unsaved_writes.wait()
-            if self._closing.wait(limits.STORE_SYNC_MS / 1000):
+            if self._closing.wait(limits.STORE_SYNC_MS):
                 return
             self._has_unsaved_writes.clear()
             try:
@@ -189,6 +190,7 @@ class DurableRoot:
         self._has_unsaved_writes.set()
         if self._thread is not None:
             self._thread.join()
+        self._closing.close()
         if self._pinning_txn is not None:
             self._pinning_txn.abort()
         os.close(self._root_fd)

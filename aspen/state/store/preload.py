@@ -38,6 +38,7 @@ from typing import Any, Final
 import structlog
 
 from aspen.base import limits
+from aspen.base.stop_signal import StopSignal
 from aspen.errors import ConfigError
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store
@@ -150,10 +151,10 @@ class Preloader:
         self._file = _MappedFile(self._current_path())
         self._is_new_file = True
         self._next_sweep_s = 0.0
-        self._closing = threading.Event()
         if lock and (problem := self._try_lock(self._file.size())):
             self._file.close()
             raise ConfigError(problem)
+        self._closing = StopSignal()
         context = contextvars.copy_context()  # The thread's log events need the node's logging context.
         self._thread = threading.Thread(
             target=context.run, args=(self._run,), name="aspen-preload", daemon=True
@@ -167,13 +168,14 @@ class Preloader:
     def close(self) -> None:
         self._closing.set()
         self._thread.join()
+        self._closing.close()
         self._file.close()
 
     def _current_path(self) -> Path:
         return self._store.path / "data.mdb"
 
     def _run(self) -> None:
-        while not self._closing.is_set():
+        while not self._closing.is_set:
             try:
                 problem = self._poll()
             except OSError as error:
@@ -181,7 +183,7 @@ class Preloader:
             if problem and not self.problem:
                 log.warning("store_preload_incomplete", reason=problem)
             self.problem = problem
-            self._closing.wait(limits.STORE_PRELOAD_POLL_MS / 1_000)
+            self._closing.wait(limits.STORE_PRELOAD_POLL_MS)
 
     def _poll(self) -> str:
         """Load new data, or the whole file if a sweep is due. Return the new value of `problem`."""
@@ -230,7 +232,7 @@ class Preloader:
 
     def _load(self, start: int, end: int) -> None:
         for offset in range(start - start % _SEGMENT_BYTES, end, _SEGMENT_BYTES):
-            if self._closing.is_set():
+            if self._closing.is_set:
                 return
             length = min(_SEGMENT_BYTES, end - offset)
             self._file.load(offset, length)

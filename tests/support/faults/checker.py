@@ -79,7 +79,7 @@ def same_state(bed: Cluster) -> str | None:
     for node in others:
         if dict(scan(node)) != scanned:
             return f"the keys of {node} and {first} differ"
-    check = first.request("POST", "/v1/cluster/check", b'{"timeout_ms": 10000}')
+    check = first.request("POST", "/v1/cluster/check", b'{"timeout_ms": 10000}', timeout_s=30)
     if check.status != 200 or not check.json["consistent"]:
         return f"the nodes' own check of their states says: {check.body.decode()}"
     try:

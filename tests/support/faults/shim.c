@@ -8,6 +8,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -60,6 +61,22 @@ time_t time(time_t *out) {
   clock_gettime(CLOCK_REALTIME, &precise);
   if (out) *out = precise.tv_sec;
   return precise.tv_sec;
+}
+
+/* Some builds of Python time their locks with this. The kernel would compare the deadline with the real clock, so
+   it is checked here instead. As in the kernel, a wait takes longer if the clock is set back meanwhile. */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+  constexpr int64_t STEP_NS = NS_PER_S / 10;
+  while (true) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    int64_t left_ns = (deadline->tv_sec - now.tv_sec) * NS_PER_S + deadline->tv_nsec - now.tv_nsec;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    int64_t end_ns = now.tv_sec * NS_PER_S + now.tv_nsec + (left_ns < 0 ? 0 : left_ns < STEP_NS ? left_ns : STEP_NS);
+    const struct timespec end = {end_ns / NS_PER_S, end_ns % NS_PER_S};
+    if (sem_clockwait(semaphore, CLOCK_MONOTONIC, &end) == 0) return 0;
+    if (errno != ETIMEDOUT || left_ns <= STEP_NS) return -1;
+  }
 }
 
 /* --- the disk --- */
