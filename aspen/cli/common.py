@@ -5,8 +5,8 @@ has `WritingNodes`, which also adds --idempotency-key. Other commands have an `O
 only --json.
 
 A command sends requests with `nodes.call`, or with `nodes.call_async` if it reads a stream. The parameter's
-type decides how they are retried: `Nodes` tries each node once, and `KvNodes` waits out an election.
-`client/failover.py` has the rules of both.
+type decides how they are retried: `Nodes` tries each node once, and `KvNodes` and `ClusterNodes` wait out an
+election. `client/failover.py` has the rules.
 
 Results go to standard output, as text or as one JSON document. A command fails by raising an `AspenError`
 (see `failures.py`).
@@ -187,6 +187,12 @@ class NodeOptions(Output):
     def _client(self, target: Target) -> BlockingNodeClient:
         return BlockingNodeClient(target.addr, token=self.token)._at(target.ip)
 
+    def async_client(self, target: Target) -> NodeClient:
+        return NodeClient(target.addr, token=self.token)._at(target.ip)
+
+    def _cluster_client(self) -> Client:
+        return Client(self.addrs, token=self.token)
+
 
 class Nodes(NodeOptions):
     """Runs each action on one node, and tries each node once."""
@@ -200,9 +206,14 @@ class Nodes(NodeOptions):
 
     def call_async[T](self, action: Callable[[NodeClient], Awaitable[T]]) -> T:
         """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
-        return asyncio.run(
-            self._run(lambda target: NodeClient(target.addr, token=self.token)._at(target.ip), action)
-        )
+        return asyncio.run(self._run(self.async_client, action))
+
+    def only(self, addr: str) -> Nodes:
+        """Return one of the URLs as a single node, even if its name has several addresses."""
+        node = Nodes(self.as_json, [addr])
+        node.token = self.token
+        node.targets = [Target(addr)]
+        return node
 
     async def _run[C: NodeCalls, T](
         self,
@@ -230,20 +241,26 @@ class KvNodes(NodeOptions):
 
     def call_async[T](self, action: Callable[[KvCalls], Awaitable[T]]) -> T:
         """Like `call`, for an action that needs streaming or an event loop. This is slower to start."""
-
-        async def run() -> T:
-            addrs, token = self.addrs, self.token
-            # With one fixed node, an address that is wrong is reported at once, and not after retries.
-            client = Client(addrs, token=token) if self.may_fail_over else NodeClient(addrs[0], token=token)
-            async with client:
-                return await action(client)
-
-        return asyncio.run(run())
+        # With one fixed node, an address that is wrong is reported at once, and not after retries.
+        client = self._cluster_client() if self.may_fail_over else self.async_client(self.targets[0])
+        return asyncio.run(_run_with(client, action))
 
     @cached_property
     def _blocking_client(self) -> KvCalls:
         nodes = [self._client(target) for target in self.targets]
         return nodes[0] if len(nodes) == 1 else BlockingClusterClient(nodes)
+
+
+class ClusterNodes(NodeOptions):
+    """Like `KvNodes`, but retries even with one fixed node. A lock or a watch must outlast an election."""
+
+    def call_async[T](self, action: Callable[[Client], Awaitable[T]]) -> T:
+        return asyncio.run(_run_with(self._cluster_client(), action))
+
+
+async def _run_with[C, T](client: AbstractAsyncContextManager[C], action: Callable[[C], Awaitable[T]]) -> T:
+    async with client as opened:
+        return await action(opened)
 
 
 class _KeyedWrites(NodeOptions):

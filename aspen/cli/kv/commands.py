@@ -13,6 +13,7 @@ from aspen.base import limits
 from aspen.base.decoding import decode_text
 from aspen.cli.command import Group, argument, option
 from aspen.cli.common import (
+    ClusterNodes,
     Consistency,
     FailoverKvNodes,
     JsonList,
@@ -424,7 +425,7 @@ def _parse_txn_items(field: str, items: object) -> Iterator[dict[str, Any]]:
 
 @app.command(cls=WatchCommand, example="aspen kv watch app/config --initial -- ./reload.sh")
 def watch(
-    nodes: Nodes,
+    nodes: ClusterNodes,
     key_argument: Annotated[str | None, argument("KEY", "Watch only this key.")] = None,
     command: WatchedCommand = None,
     prefix: Annotated[
@@ -487,7 +488,7 @@ def watch(
 
 @app.command(cls=LockCommand, example="aspen kv lock backup --timeout 5m -- ./backup.sh")
 def lock(
-    nodes: Nodes,
+    nodes: ClusterNodes,
     name: Annotated[str, argument("NAME", "The name of the lock. Its keys are stored under NAME/.")],
     command: Annotated[
         list[str] | None, argument("-- COMMAND", "Run this while holding the lock, without a shell.")

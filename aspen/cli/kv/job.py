@@ -16,13 +16,15 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, Self
 
+from aspen.cli.common import ClusterNodes
 from aspen.cli.failures import ExitCodeError
 from aspen.cli.kv import watchdog
 from aspen.cli.kv.terminal import open_terminal, suspend_own_group
+from aspen.client import Client
 
 # A command in the background that needs the terminal is resumed at most once in this time.
 _JOB_RESUME_DELAY_MS: Final = 100
@@ -72,13 +74,13 @@ class Supervisor:
         twice, which must not interrupt the cleanup."""
         self._task: asyncio.Task[int] | None = None
 
-    def run(self, main: Coroutine[Any, Any, int]) -> int:
-        """Run `main` in an event loop, and return the exit code that it returns.
+    def run(self, nodes: ClusterNodes, main: Callable[[Client], Coroutine[Any, Any, int]]) -> int:
+        """Run `main` with a client for `nodes`, and return the exit code that it returns.
 
         While no job is running, a signal cancels `main`.
         """
         try:
-            exit_code = asyncio.run(self._run(main))
+            exit_code = nodes.call_async(lambda client: self._run(main(client)))
         finally:
             if self.terminal is not None:
                 self.terminal.close()

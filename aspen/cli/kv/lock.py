@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import Final
 
 from aspen.base.tasks import Tasks
-from aspen.cli.common import Nodes, warn
+from aspen.cli.common import ClusterNodes, warn
 from aspen.cli.failures import Exit, ExitCodeError
 from aspen.cli.kv.job import Job, Supervisor, check_executable
 from aspen.client import Client, Semaphore, Session
@@ -47,48 +47,47 @@ _MIN_LEASE_LEFT_AT_START: Final = 0.5
 class LockHolder:
     """Acquires a lock, runs a command or waits for a signal, and releases the lock."""
 
-    def __init__(self, nodes: Nodes, name: str, limit: int, ttl_s: float, timeout_s: float | None) -> None:
+    def __init__(
+        self, nodes: ClusterNodes, name: str, limit: int, ttl_s: float, timeout_s: float | None
+    ) -> None:
         self._nodes = nodes
         self._name = name
         self._limit = limit
         self._ttl_s = ttl_s
         self._timeout_s = timeout_s
         self._supervisor = Supervisor()
-        # Use the cluster client even for one address, because it retries during a leader election.
-        self._client = Client(nodes.addrs, token=nodes.token)
         self._exit_code: int | None = None
         logging.getLogger("aspen.client.session").disabled = True  # The command reports a loss itself.
-        self._create_session()
 
-    def _create_session(self) -> None:
-        self._session = Session(self._client, round(self._ttl_s * 1_000))
+    def _create_session(self, client: Client) -> None:
+        self._session = Session(client, round(self._ttl_s * 1_000))
         self._lock = Semaphore(self._session, os.fsencode(self._name), self._limit, process_label())
 
     def run(self, command: Sequence[str]) -> int:
         """Return the exit code of the command. Without a command, hold the lock until interrupted."""
         if command:
             check_executable(command)
-        exit_code = self._supervisor.run(self._run(command))
+        exit_code = self._supervisor.run(self._nodes, lambda client: self._run(client, command))
         # Interrupting the release doesn't change the command's result.
         return exit_code if self._exit_code is None else self._exit_code
 
-    async def _run(self, command: Sequence[str]) -> int:
-        async with self._client:
-            try:
-                await self._acquire()
-                self._exit_code = await (self._run_job(command) if command else self._hold())
-                return self._exit_code
-            finally:
-                self._supervisor.is_cleaning_up = True
-                await self._release()
+    async def _run(self, client: Client, command: Sequence[str]) -> int:
+        self._create_session(client)
+        try:
+            await self._acquire(client)
+            self._exit_code = await (self._run_job(command) if command else self._hold())
+            return self._exit_code
+        finally:
+            self._supervisor.is_cleaning_up = True
+            await self._release()
 
-    async def _acquire(self) -> None:
+    async def _acquire(self, client: Client) -> None:
         try:
             # This timeout also covers the grant. With 0, the requests have their usual timeouts.
             async with asyncio.timeout(self._timeout_s or None) as timer:
                 await self._session.start()  # This isn't retried, because the address may be wrong.
                 while not await self._wait_in_queue():
-                    await self._replace_session(timer)
+                    await self._replace_session(client, timer)
         except TimeoutError:
             raise self._timeout_error() from None
         except ClientOutcomeUnknown as error:
@@ -110,7 +109,7 @@ class LockHolder:
             return False
         return True
 
-    async def _replace_session(self, timer: asyncio.Timeout) -> None:
+    async def _replace_session(self, client: Client, timer: asyncio.Timeout) -> None:
         """Start a new session as soon as the cluster is available."""
         while not timer.expired():  # A request that times out at the same moment hides the cancellation.
             await asyncio.sleep(_LOCK_REQUEUE_DELAY_MS / 1_000)
@@ -119,7 +118,7 @@ class LockHolder:
                 if self._session.lease:
                     # A new leader extends the old lease, whose key would hold up the queue for another TTL.
                     await self._session.revoke()
-                self._create_session()
+                self._create_session(client)
                 await self._session.start()
                 return
         raise TimeoutError

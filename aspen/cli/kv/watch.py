@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import os
 import sys
@@ -20,6 +19,7 @@ from aspen.cli.kv.formats import bytes_to_json, entry_json
 from aspen.cli.kv.job import Job, Supervisor, check_executable, signal_exit_code
 from aspen.cli.kv.watch_events import Burst, Event, Reader, Watch, bursts
 from aspen.cli.table import text_or_escaped, truncate_on_terminal
+from aspen.client import Client
 from aspen.errors import InputError
 from aspen.operations.registry import ServiceInstances
 
@@ -43,13 +43,14 @@ def run_watch(
 ) -> None:
     """Run `command` for the events of a watch. Without one, print them, and services with `show_service`."""
     if command:
+        check_executable(command)
         handler = _ChangeHandler(command, timeout_s=timeout_s, debounce_s=debounce_s, keep_going=keep_going)
-        raise SystemExit(handler.run(watch))
+        raise SystemExit(handler.supervisor.run(watch.nodes, lambda client: handler.run(client, watch)))
     if timeout_s is not None or debounce_s is not None or keep_going:
         raise InputError("--timeout, --debounce and --keep-going need a command: add -- COMMAND")
 
-    async def print_all() -> None:
-        async with aclosing(watch.events(for_command=False)) as events:
+    async def print_all(client: Client) -> None:
+        async with aclosing(watch.events(client, for_command=False)) as events:
             async for event in events:
                 if show_service is not None and isinstance(event.change, ServiceInstances):
                     show_service(event.change)
@@ -57,7 +58,7 @@ def run_watch(
                     print(_json_line(event) if watch.nodes.as_json else _text_line(event))
                 sys.stdout.flush()
 
-    asyncio.run(print_all())
+    watch.nodes.call_async(print_all)
 
 
 def _json_line(event: Event) -> str:
@@ -92,24 +93,20 @@ class _ChangeHandler:
         self._timeout_s = timeout_s
         self._debounce_s = debounce_s
         self._keep_going = keep_going
-        self._supervisor = Supervisor()
+        self.supervisor = Supervisor()
 
-    def run(self, watch: Watch) -> int:
+    async def run(self, client: Client, watch: Watch) -> int:
         """Handle events until the watch ends, and return the exit code."""
-        check_executable(self._command)
-        return self._supervisor.run(self._run(watch))
-
-    async def _run(self, watch: Watch) -> int:
-        supervisor = self._supervisor
-        async with aclosing(Reader(bursts(watch.events(for_command=True), self._debounce_s))) as reader:
+        events = watch.events(client, for_command=True)
+        async with aclosing(Reader(bursts(events, self._debounce_s))) as reader:
             exit_code = 0
             retry_ms = _WATCH_RETRY_MIN_MS
             burst = await reader.take()
             while burst is not None:
                 exit_code = await self._run_job(burst)
-                if supervisor.stop_signal is not None:
-                    return signal_exit_code(supervisor.stop_signal)
-                if supervisor.missed_ctrl_c:
+                if self.supervisor.stop_signal is not None:
+                    return signal_exit_code(self.supervisor.stop_signal)
+                if self.supervisor.missed_ctrl_c:
                     return exit_code
                 if exit_code != 0:
                     self._report_failure(watch, burst, exit_code)
@@ -125,7 +122,7 @@ class _ChangeHandler:
         # Unlike a pipe, a file doesn't depend on the command reading all of the value.
         with memory_file("value", _input(burst.last)) as value:
             async with Job(
-                self._supervisor,
+                self.supervisor,
                 self._command,
                 _variables(burst),
                 grace_s=_WATCH_COMMAND_GRACE_MS / 1_000,

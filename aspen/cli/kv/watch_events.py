@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from aspen.base import limits
-from aspen.cli.common import Nodes, warn
+from aspen.cli.common import ClusterNodes, warn
 from aspen.client import Change, Client, NodeClient
 from aspen.client.follow import Batch, WatchReader
 from aspen.client.services import Services
@@ -41,7 +41,7 @@ class Event(NamedTuple):
 class Watch:
     """The keys and services to watch, and where to start and stop."""
 
-    nodes: Nodes
+    nodes: ClusterNodes
     prefixes: Sequence[bytes] = ()
     key: bytes | None = None
     services: Sequence[str] = ()
@@ -54,7 +54,7 @@ class Watch:
         """Whether one revision tells how far the watch has got, so that --from can continue it."""
         return not self.services and len(self.prefixes) <= 1
 
-    async def events(self, *, for_command: bool) -> AsyncGenerator[Event]:
+    async def events(self, client: Client, *, for_command: bool) -> AsyncGenerator[Event]:
         """Yield up to `count` events.
 
         A watch that prints fails if it can't reach the cluster at the start, because the address may be
@@ -63,15 +63,13 @@ class Watch:
         for service in self.services:
             service_key(service)  # Raises if the name is invalid.
         delivered = 0
-        async with Client(self.nodes.addrs, token=self.nodes.token) as client, AsyncExitStack() as stack:
+        async with AsyncExitStack() as stack:
             # Keys come first. A command that runs for a service may read them, and must see later changes.
             sources = await self._open_keys(client, stack, for_command=for_command)
             # With no node to move to, `Client` would retry a long poll for a long time before it reports.
             poller: Client | NodeClient = client
             if not self.nodes.may_fail_over:
-                poller = await stack.enter_async_context(
-                    NodeClient(self.nodes.addrs[0], token=self.nodes.token)
-                )
+                poller = await stack.enter_async_context(self.nodes.async_client(self.nodes.targets[0]))
             sources += [
                 _service_events(Services(poller), service, waits_at_start=for_command)
                 for service in dict.fromkeys(self.services)

@@ -69,8 +69,6 @@ def setup(
     if os.geteuid() != 0:
         raise AspenError("this command needs access to /etc/aspen: run it as root, for example with sudo")
 
-    import asyncio
-
     from aspen.base.telemetry import logs
     from aspen.cli.setup import steps, summary
     from aspen.cli.setup.machine import Machine
@@ -95,5 +93,5 @@ def setup(
     if dry_run:
         summary.show_plan(output, machine, plan)
     else:
-        node = asyncio.run(steps.run(machine, plan, questions, output.note))
+        node = steps.run(machine, plan, questions, output.note)
         summary.show_result(output, machine, plan, node)

@@ -6,13 +6,14 @@ idempotent, or skipped if its result exists. `plan` reads the progress from thos
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
 
-from aspen.cli.common import DEFAULT_ADDR, warn
+from aspen.cli.common import DEFAULT_ADDR, Nodes, warn
 from aspen.cli.ports import check_port, listen_ports
 from aspen.cli.setup import relay, verification
 from aspen.cli.setup.files import is_from_setup
@@ -40,16 +41,18 @@ class RunningNode(NamedTuple):
     relay: relay.Relay | None
 
 
-async def run(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode | None:
+def run(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode | None:
     """Return None if there is no service, and the operator has yet to start the node."""
     machine.create_directories()
     with machine.locked():
-        await _prepare(machine, plan, report)
+        asyncio.run(_prepare(machine, plan, report))
         if machine.has_service:
             _start_service(report)
         node = None
         if machine.has_service or machine.is_node_running():
-            node = await _verify(machine, plan, questions, report)
+            config = machine.config()
+            nodes = Nodes(addr=[_admin_url(config)], token=config.admin_token)
+            node = nodes.call_async(lambda client: _verify(client, machine, plan, questions, report))
         elif questions.has_cluster_flags and plan.new_cluster is None:
             warn("the cluster already exists, so it keeps its settings: see `aspen config list`")
         machine.restoring_file.unlink(missing_ok=True)
@@ -133,29 +136,30 @@ def _start_service(report: Report) -> None:
     report(f"{SERVICE} is running, and {BACKUP_TIMER} takes a backup every night.")
 
 
-async def _verify(machine: Machine, plan: Plan, questions: Questions, report: Report) -> RunningNode:
+async def _verify(
+    client: NodeClient, machine: Machine, plan: Plan, questions: Questions, report: Report
+) -> RunningNode:
     config = machine.config()
     cluster_id = "" if plan.ticket is None else plan.ticket.ticket.cluster_id.hex()
-    async with NodeClient(_admin_url(config), token=config.admin_token) as client:
-        must_vote = not config.learner and not config.auto_cluster  # A spare doesn't vote either.
-        status = await verification.wait_for_member(client, cluster_id=cluster_id, as_voter=must_vote)
-        if verification.is_outsider(status, cluster_id):
-            raise AspenError(
-                "this node was removed, or its data is from an earlier cluster. To join as a new member, "
-                + how_to_start_over(machine)
-            )
-        if questions.has_cluster_flags:
-            await _check_cluster_flags(client, questions)
-        await _warn_about_publishing(client, status["node_id"])
-        dashboard, fingerprint = await _verify_dashboard(client, machine)
-        ticket = (await client.ticket(setup=True))["ticket"] if plan.is_first_node else None
-        status = await client.status()  # By now, a new node has heard from the other members.
-        pkarr_relay = None
-        if (dns := status["dns"]) and (origins := dns["origins"]):
-            report(verification.query_origin((_connectable(dns["host"]), dns["port"]), origins[0]))
-            # This comes last, so that no failure loses the token that it may create.
-            is_new = plan.new_cluster is not None
-            pkarr_relay = await relay.inspect(client, origins, _own_hosts(config), is_new=is_new)
+    must_vote = not config.learner and not config.auto_cluster  # A spare doesn't vote either.
+    status = await verification.wait_for_member(client, cluster_id=cluster_id, as_voter=must_vote)
+    if verification.is_outsider(status, cluster_id):
+        raise AspenError(
+            "this node was removed, or its data is from an earlier cluster. To join as a new member, "
+            + how_to_start_over(machine)
+        )
+    if questions.has_cluster_flags:
+        await _check_cluster_flags(client, questions)
+    await _warn_about_publishing(client, status["node_id"])
+    dashboard, fingerprint = await _verify_dashboard(client, machine)
+    ticket = (await client.ticket(setup=True))["ticket"] if plan.is_first_node else None
+    status = await client.status()  # By now, a new node has heard from the other members.
+    pkarr_relay = None
+    if (dns := status["dns"]) and (origins := dns["origins"]):
+        report(verification.query_origin((_connectable(dns["host"]), dns["port"]), origins[0]))
+        # This comes last, so that no failure loses the token that it may create.
+        is_new = plan.new_cluster is not None
+        pkarr_relay = await relay.inspect(client, origins, _own_hosts(config), is_new=is_new)
     return RunningNode(status, dashboard, fingerprint, ticket, pkarr_relay)
 
 
