@@ -54,7 +54,7 @@ async def tasks_reason(handle: Any) -> str:
 
 
 async def wait_overdue(handle: Any, task: str, item: str, reason: str = REASON) -> None:
-    expected = f"background work is overdue: the task `{task}` is overdue for {item}: {reason}"
+    expected = f"the task `{task}` is overdue for {item}: {reason}"
     await eventually(lambda: tasks_reason(handle), expected, 30, until=lambda text: text.startswith(expected))
 
 

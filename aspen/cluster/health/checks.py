@@ -23,6 +23,8 @@ class Check(msgspec.Struct, frozen=True):
     """How many problems the reason describes. A caller must be allowed to know of all of these."""
     see: str = ""
     """A command that tells more, to which the reason refers."""
+    has_headline: bool = True
+    """False if the details of a problem say it all, so that the reason consists of them alone."""
 
 
 DISK_WRITER: Final = Check("disk_writer", "the thread that writes to disk is responsive")
@@ -69,7 +71,7 @@ DHT: Final = Check(
 ADDRESS_CHECKS: Final = Check(
     "address_checks", "enough voters can probe each checked address", is_public=True, see="aspen service list"
 )
-BACKGROUND_WORK: Final = Check("background_work", "no background work is overdue")
+BACKGROUND_WORK: Final = Check("background_work", "no background work is overdue", has_headline=False)
 
 CHECKS: Final = {check.name: check for check in list(globals().values()) if isinstance(check, Check)}
 """All checks by name."""

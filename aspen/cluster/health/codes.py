@@ -163,9 +163,8 @@ STORE_DAMAGED: Final = _define(
     "store_damaged",
     "critical",
     "member",
-    "The data of {subject} is damaged, and it knows of no good copy",
-    "It has stopped serving. Test its disk and memory. Start any other members, restore a backup with "
-    "`aspen cluster restore`, or serve the data as it is with `aspen cluster accept-damage` on that node.",
+    "The data of {subject} is damaged",
+    "Test the machine's disk and memory before the node serves again.",
     fails=checks.DATA_INTEGRITY,
 )
 REPAIRS_REPEATED: Final = _define(

@@ -103,7 +103,7 @@ def _describe(check: Check, problem: Observation, name_member: Callable[[int], s
         name = name_member(problem.node_id) if problem.node_id else _OBSERVER
     else:
         name = "" if check.is_public else problem.name
-    text = problem.code.describe(name, _OBSERVER, problem.details)
+    text = problem.code.describe(name, _OBSERVER, problem.details) if check.has_headline else problem.details
     if problem.since_ms:
         text += f" since {datetime.fromtimestamp(problem.since_ms / 1_000, UTC):%Y-%m-%d %H:%M} UTC"
     starts_with_acronym = text[1].isupper()

@@ -30,10 +30,7 @@ function failingChecks(names) {
 
 /** @param {string[]} names */
 function healthWarnings(names) {
-  return failingChecks(names).map(({ name, reason }) => ({
-    title: TITLES[name],
-    reason: reason.replaceAll("background work is overdue: ", ""), // The title says that.
-  }));
+  return failingChecks(names).map(({ name, reason }) => ({ title: TITLES[name], reason }));
 }
 
 /**
