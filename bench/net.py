@@ -24,8 +24,8 @@ from multiprocessing.connection import Connection
 import structlog
 import uvloop
 
-from aspen.base import limits
 from aspen.identity import ClusterSecret, ClusterSecrets, Identity
+from aspen.peers import endpoint
 from aspen.peers.address_book import AddressBook
 from aspen.peers.channel import Service
 from aspen.peers.endpoint import ALPN_RAFT, Endpoint
@@ -48,7 +48,7 @@ class Node:
         self.book = AddressBook()
         incarnation = os.urandom(8)
         if datagram_bytes is not None:
-            limits.NET_LOOPBACK_DATAGRAM_BYTES = datagram_bytes
+            endpoint.NET_LOOPBACK_DATAGRAM_BYTES = datagram_bytes
         self.endpoint = Endpoint(
             identity=identity,
             cluster_secrets=ClusterSecrets(ClusterSecret("a cookie for the bench")),

@@ -37,6 +37,7 @@ from aspen.base.z32 import encode_key
 from aspen.identity import Identity
 from aspen.pkarr.core.packet import signable
 from aspen.pkarr.core.records import build_message
+from aspen.pkarr.relay.renewal_delay import PKARR_RENEWAL_BATCH_MS
 from aspen.state.commands import Command, encode_command
 from aspen.state.level import CLUSTER_SETTING, LEVEL, cluster_level
 from aspen.state.machine import Machine
@@ -191,7 +192,7 @@ def an_hour_ago_ms() -> int:
 
 def merge_bytes(endpoints: Endpoints, rate: float) -> float:
     """Return the number of bytes that a merge writes per renewal."""
-    batch = max(1, round(rate * limits.PKARR_RENEWAL_BATCH_MS / 1_000))
+    batch = max(1, round(rate * PKARR_RENEWAL_BATCH_MS / 1_000))
     threshold = merge_threshold(endpoints.count)
     with temporary_disk() as disk, closing(Store.open(disk.path)) as store:
         offline = OfflineStore(store, endpoints, an_hour_ago_ms())

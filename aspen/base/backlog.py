@@ -31,6 +31,13 @@ log = structlog.get_logger("aspen.services.housekeeping")
 # This many slow items of a task don't count towards its concurrency.
 WORK_SLOW_ITEMS: Final = 8
 
+# The delay before failed work is retried doubles up to this maximum.
+WORK_RETRY_MAX_MS: Final = 60_000
+
+# A task waits this long for slow items, and then leaves them to finish in the background.
+WORK_PATIENCE_MS: Final = 1_000
+
+
 LogError = Callable[[str, str], object]
 """Logs the description of an item, and its error."""
 
@@ -136,7 +143,7 @@ class Backlog[Item: Hashable]:
         due = self.mark_due(item)
         due.since_ms = min(due.since_ms, self.clock())
         due.error = error[: limits.WORK_REASON_CHARS]
-        due.backoff_ms = min(max(2 * due.backoff_ms, limits.WORK_RETRY_MS), limits.WORK_RETRY_MAX_MS)
+        due.backoff_ms = min(max(2 * due.backoff_ms, limits.WORK_RETRY_MS), WORK_RETRY_MAX_MS)
         due.retry_at_ms = self.clock() + due.backoff_ms
 
     @contextmanager
@@ -208,7 +215,7 @@ class Backlog[Item: Hashable]:
         try:
             while not condition():
                 self._has_finished_one.clear()
-                async with asyncio.timeout(limits.WORK_PATIENCE_MS / 1_000):
+                async with asyncio.timeout(WORK_PATIENCE_MS / 1_000):
                     await self._has_finished_one.wait()
         except TimeoutError:
             self._slow = set(self._running)

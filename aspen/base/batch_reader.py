@@ -9,8 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
 from aspen.base import limits
+
+# Above `DNS_UPSTREAM_BATCH_PER_S`, a socket is read only at this interval.
+_DNS_UPSTREAM_BATCH_MS: Final = 2
 
 
 class BatchReader:
@@ -34,7 +38,7 @@ class BatchReader:
             self._timer.cancel()
 
     def _set_timer(self) -> None:
-        self._timer = self._loop.call_later(limits.DNS_UPSTREAM_BATCH_MS / 1_000, self._on_timer)
+        self._timer = self._loop.call_later(_DNS_UPSTREAM_BATCH_MS / 1_000, self._on_timer)
 
     def _on_timer(self) -> None:
         self._set_timer()  # This comes first, so that no pause follows a long batch.

@@ -15,7 +15,9 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any, Final
 
-from aspen.base.limits import DIAL_NEXT_MS
+# The next address of a host is dialled after this delay (Happy Eyeballs, RFC 8305 §5).
+DIAL_NEXT_MS: Final = 250
+
 
 DIAL_NEXT_S: Final = DIAL_NEXT_MS / 1_000
 

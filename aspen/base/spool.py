@@ -19,10 +19,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, ClassVar
+from typing import IO, ClassVar, Final
 
 from aspen.base import limits
 from aspen.base.tasks import Pace
+
+# A new file is started at this size.
+SPOOL_FILE_BYTES: Final = 32 * 1_048_576
 
 
 class Spool:
@@ -163,7 +166,7 @@ class _File:
 
     @property
     def is_full(self) -> bool:
-        return self.size >= limits.SPOOL_FILE_BYTES
+        return self.size >= SPOOL_FILE_BYTES
 
     def append(self, message: bytes, reserve_bytes: int) -> _Extent:
         with self._lock:

@@ -12,12 +12,19 @@ from itertools import islice
 from typing import Any, Final, Self
 from weakref import WeakValueDictionary
 
-from aspen.base.limits import PACE_IDLE_US, PACE_MAX_SLEEP_MS, PACE_SAVED_MS, PACE_SLICE_MS
-
 # A listener that is waiting for its requests checks them at this interval.
 _SHUTDOWN_POLL_MS: Final = 10
 # A process that has nothing to do uses the CPU for less than this share of a sleep, mainly to wake up.
 _PACE_IDLE_SHARE: Final = 0.25
+
+# A long task looks for other work after every PACE_SLICE_MS, and sleeps while there is some. It sleeps no
+# longer than it has worked, up to PACE_MAX_SLEEP_MS, plus up to PACE_SAVED_MS that earlier sleeps left over.
+PACE_SLICE_MS: Final = 1
+PACE_MAX_SLEEP_MS: Final = 250
+PACE_SAVED_MS: Final = 5
+
+# An event loop that has nothing to do takes less than this to poll.
+PACE_IDLE_US: Final = 100
 
 
 class Tasks:

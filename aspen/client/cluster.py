@@ -8,7 +8,7 @@ import socket
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from functools import partial
-from typing import Self
+from typing import Final, Self
 
 from aspen.base import limits
 from aspen.base.happy_eyeballs import DIAL_NEXT_S, interleave_families
@@ -22,6 +22,12 @@ from aspen.client.node import ImpatientNodeClient, NodeClient, read_watch, repor
 from aspen.client.timeouts import DEFAULT_TIMEOUT_MS
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Changes
+
+# A watch uses this shorter idle timeout if its client can fail over.
+CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
+
+# A host name is also looked up again after a failure of a node, but not within this time.
+CLIENT_LOOKUP_MIN_MS: Final = 1_000
 
 
 class Client(ClusterCalls):
@@ -120,7 +126,7 @@ class Client(ClusterCalls):
         """Watch on one node. If it fails or stalls, switch to another and raise `ClientUnavailable`."""
         await self._wait_for_addresses(self._timeout_ms)
         node = self._nodes.current
-        watch = read_watch(node, prefix, key, start, limits.CLIENT_WATCH_IDLE_TIMEOUT_MS)
+        watch = read_watch(node, prefix, key, start, CLIENT_WATCH_IDLE_TIMEOUT_MS)
         try:
             async with aclosing(watch) as events:
                 async for event in events:
@@ -155,7 +161,7 @@ class Client(ClusterCalls):
         await self._wait_for_addresses(self._timeout_ms)
         while True:
             node = self._nodes.current
-            watch = read_watch(node, prefix, key, start, limits.CLIENT_WATCH_IDLE_TIMEOUT_MS)
+            watch = read_watch(node, prefix, key, start, CLIENT_WATCH_IDLE_TIMEOUT_MS)
             try:
                 async with aclosing(watch):
                     async for event in watch:
@@ -212,8 +218,8 @@ class _LookUps:
                 if ips := addresses_in(results):
                     self._on_addresses(await _reachable_first(ips, self._url.tcp_port))
             self.has_tried.set()
-            await asyncio.sleep(limits.CLIENT_LOOKUP_MIN_MS / 1_000)
-            await wait_at_most(self.is_wanted.wait(), limits.CLIENT_LOOKUP_MS - limits.CLIENT_LOOKUP_MIN_MS)
+            await asyncio.sleep(CLIENT_LOOKUP_MIN_MS / 1_000)
+            await wait_at_most(self.is_wanted.wait(), limits.CLIENT_LOOKUP_MS - CLIENT_LOOKUP_MIN_MS)
 
 
 async def _reachable_first(ips: list[str], port: int) -> list[str]:

@@ -16,6 +16,11 @@ from typing import Final, NamedTuple
 
 from aspen.base import limits
 
+# A node isn't current after `CONTACT_LOST_MS` without contact with a leader, or `CONTACT_LOST_ELECTIONS` of
+# its longest election timeouts if that is longer. This leaves time for an election with one split vote.
+CONTACT_LOST_MS: Final = 6_500
+CONTACT_LOST_ELECTIONS: Final = 2
+
 
 class Currency(StrEnum):
     """Members send each other these values, so they must not change."""
@@ -61,7 +66,7 @@ def assess(node: Observations) -> Currency:
         return Currency.REMOVED
     if node.has_disk_fault:
         return Currency.DISK_FAULT
-    allowed_ms = max(limits.CONTACT_LOST_MS, limits.CONTACT_LOST_ELECTIONS * node.election_timeout_ms)
+    allowed_ms = max(CONTACT_LOST_MS, CONTACT_LOST_ELECTIONS * node.election_timeout_ms)
     if node.silence_ms is None or node.silence_ms > allowed_ms:
         return Currency.NO_CONTACT
     if node.is_lagging or node.backlog_ms > limits.LAG_ALLOWED_MS or not node.is_confirmed:

@@ -31,6 +31,9 @@ log = structlog.get_logger("aspen.check")
 # The leader tests at this interval whether the next check is due.
 _HASH_CHECK_POLL_MS: Final = 500
 
+# Checks run at this shorter interval while the hashes differ.
+HASH_RECHECK_MS: Final = 10_000
+
 
 class Divergence:
     """The verdicts of the state hash checks that this node has seen."""
@@ -195,7 +198,7 @@ class PeriodicHashCheck:
             return False
         wait_ms = self._period_ms
         if self._divergence.has_mismatch:  # Check more often, to notice a repair quickly.
-            wait_ms = min(wait_ms, limits.HASH_RECHECK_MS)
+            wait_ms = min(wait_ms, HASH_RECHECK_MS)
         elif len(self._proposer.consensus.roster.members) == 1:
             return False  # There is no other replica to compare with, and a scan needs no log entry.
         # Hashing a large store is expensive, so wait for at least a multiple of the last check's duration.

@@ -32,6 +32,10 @@ log = structlog.get_logger("aspen.services.housekeeping")
 # At this interval, the leader checks for abandoned imports and old zone contents that can be deleted.
 _ZONE_COLLECT_MS: Final = 1_000
 
+# The minimum interval between the leader's checks for expired packets.
+_PKARR_EXPIRE_MIN_MS: Final = 100
+
+
 _RUN: Final = ""
 """The item that stands for a task as a whole."""
 
@@ -283,7 +287,7 @@ class PacketExpiry:
     def _set_interval(self, lifetime_ms: int) -> None:
         # Run as often as a packet can be renewed, which is several times per lifetime, within fixed limits.
         interval_ms = lifetime_ms // limits.PKARR_RENEW_DIVISOR
-        self.interval_ms = min(max(interval_ms, limits.PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
+        self.interval_ms = min(max(interval_ms, _PKARR_EXPIRE_MIN_MS), limits.PKARR_EXPIRE_MAX_MS)
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         packets_ms, tombstones_ms = self._lifetimes_ms()

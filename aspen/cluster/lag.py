@@ -28,6 +28,13 @@ from aspen.base import limits
 # A node remembers when each member reported its latest applied indexes, up to this many.
 _LAG_MILESTONES: Final = 300
 
+# A member's report, and the news that a majority works, count for this long.
+LAG_EVIDENCE_MS: Final = 5_000
+
+# A node is behind if it lacks an entry that another member has had for `LAG_ALLOWED_MS`, plus the time that
+# this many writes take on that member.
+_LAG_ALLOWED_WRITES: Final = 4
+
 
 class LagCause(StrEnum):
     """Why a node is behind. This is for operators, and plays no part in the decision."""
@@ -71,8 +78,8 @@ class LagDetector:
     def majority_age_ms(self, now_ms: int) -> int:
         """Return how long ago a majority was known to work, or `LAG_EVIDENCE_MS` if that is less."""
         if self._majority_at_ms is None:
-            return limits.LAG_EVIDENCE_MS
-        return min(now_ms - self._majority_at_ms, limits.LAG_EVIDENCE_MS)
+            return LAG_EVIDENCE_MS
+        return min(now_ms - self._majority_at_ms, LAG_EVIDENCE_MS)
 
     def on_majority(self, worked_at_ms: int, now_ms: int) -> None:
         """Record that a majority worked at some time."""
@@ -86,7 +93,7 @@ class LagDetector:
         witness = self._witnesses.setdefault(node_id, _Witness())
         witness.asked_at_ms = asked_at_ms
         witness.answers_dns = report.answers_dns
-        witness.allowed_lag_ms = limits.LAG_ALLOWED_MS + limits.LAG_ALLOWED_WRITES * report.slowest_write_ms
+        witness.allowed_lag_ms = limits.LAG_ALLOWED_MS + _LAG_ALLOWED_WRITES * report.slowest_write_ms
         milestones = witness.milestones
         while milestones and milestones[-1].applied_index > report.applied_index:
             milestones.pop()  # The member has restarted, and is applying these entries again.
@@ -114,9 +121,9 @@ class LagDetector:
         return False
 
     def _expire(self, now_ms: int) -> None:
-        if self.majority_age_ms(now_ms) >= limits.LAG_EVIDENCE_MS:
+        if self.majority_age_ms(now_ms) >= LAG_EVIDENCE_MS:
             # Nobody can catch up without a leader, so the allowance starts again when there is one.
             self._witnesses.clear()
         for node_id, witness in list(self._witnesses.items()):
-            if now_ms - witness.asked_at_ms >= limits.LAG_EVIDENCE_MS:
+            if now_ms - witness.asked_at_ms >= LAG_EVIDENCE_MS:
                 del self._witnesses[node_id]

@@ -12,12 +12,15 @@ import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Final
 
 from aspen.base import limits
 from aspen.errors import LevelTooLow, ProposalError
 from aspen.state.level import FIRST_LEVEL, MEMBER_LEVELS, cluster_level, describe_low_level
 from aspen.state.settings import LmdbSettings
+
+# While the feature level may still be rising, a write waits this long for it.
+CLUSTER_LEVEL_WAIT_MS: Final = 5_000
 
 
 class LevelGate:
@@ -45,7 +48,7 @@ class LevelGate:
                 self._announced_at_s = time.monotonic()
                 await self._update_now()
                 continue
-            if time.monotonic() >= self._announced_at_s + limits.CLUSTER_LEVEL_WAIT_MS / 1_000:
+            if time.monotonic() >= self._announced_at_s + CLUSTER_LEVEL_WAIT_MS / 1_000:
                 raise LevelTooLow(describe_low_level(self._settings, level))
             await asyncio.sleep(limits.CLUSTER_LEVEL_FAST_CHECK_MS / 1_000)
 

@@ -24,6 +24,10 @@ _ROLLBACK_CLOCK_SKEW_MS: Final = 10_000
 ROLLBACK_GAP: Final = 10_000_000_000
 _ROLLBACK_GAP_MAX: Final = 1_000 * ROLLBACK_GAP
 
+# A restored or recovered cluster numbers its revisions and log indexes from the time, unless the clock is
+# before 2025.
+_ROLLBACK_EARLIEST_MS: Final = 1_735_689_600_000
+
 
 class Numbering(NamedTuple):
     start: int
@@ -34,7 +38,7 @@ class Numbering(NamedTuple):
 def choose_numbering(highest_known: int, data_time_ms: int, now_ms: int, rng: Random) -> Numbering:
     """`data_time_ms` is the time of the backup, or of the last write that a recovered node has."""
     now_us = now_ms * 1_000
-    if now_ms >= limits.ROLLBACK_EARLIEST_MS and highest_known < now_us <= limits.ROLLBACK_START_MAX:
+    if now_ms >= _ROLLBACK_EARLIEST_MS and highest_known < now_us <= limits.ROLLBACK_START_MAX:
         return Numbering(now_us, is_clock_suspect=now_ms + _ROLLBACK_CLOCK_SKEW_MS < data_time_ms)
     gap = rng.randrange(ROLLBACK_GAP, _ROLLBACK_GAP_MAX)
     return Numbering(highest_known + gap, is_clock_suspect=True)

@@ -79,6 +79,10 @@ from aspen.state.zones.tables import ZoneTables
 # A backup file is read in blocks of this size.
 BACKUP_READ_BYTES: Final = 262_144
 
+# A restore commits this many chunks per transaction.
+BACKUP_COMMIT_CHUNKS: Final = 32
+
+
 Progress = Callable[[Decoder], None]
 
 _RESTORED_FOLDER: Final = "state-1"
@@ -274,7 +278,7 @@ def _write_chunks(environment: Any, tables: dict[str, Any], chunks: Iterator[Rea
     # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
     for first in chunks:
         with write_to(environment) as txn:
-            for item in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
+            for item in chain([first], islice(chunks, BACKUP_COMMIT_CHUNKS - 1)):
                 try:
                     position = write_chunk(txn, tables, item.chunk, position)
                 except StorageError as error:
@@ -466,7 +470,7 @@ def _copy_store(store: Store, environment: Any) -> None:
         # Each transaction writes `first` and the following chunks, up to `BACKUP_COMMIT_CHUNKS` in total.
         for first in chunks:
             with write_to(environment) as txn:
-                for chunk in chain([first], islice(chunks, limits.BACKUP_COMMIT_CHUNKS - 1)):
+                for chunk in chain([first], islice(chunks, BACKUP_COMMIT_CHUNKS - 1)):
                     position = write_chunk(txn, tables, chunk, position)
     with write_to(environment) as txn:
         copy_local_state(log, txn, tables)

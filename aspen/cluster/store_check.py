@@ -46,6 +46,10 @@ _STORE_SLOWEST_SCAN_BYTES_PER_S: Final = 1_048_576
 # A damaged node that fails later than this after its start can still run on its rows, and keeps them.
 _STORE_FAILED_START_MS: Final = 60_000
 
+# A store up to this size is scanned at every start. A larger one would delay the first answers.
+STORE_STARTUP_SCAN_BYTES: Final = 8 * 1_048_576
+
+
 CRASH_FILE: Final = "crash"
 _REMEDY: Final = (
     "Check the disk. Then restore a backup with `aspen cluster restore`, or, if other members are intact, "
@@ -116,7 +120,7 @@ def _report_crash(file: Path) -> bool:
 
 
 def _should_scan(folder: Path) -> bool:
-    is_small = data_file_size(folder) <= limits.STORE_STARTUP_SCAN_BYTES
+    is_small = data_file_size(folder) <= STORE_STARTUP_SCAN_BYTES
     return is_small or (folder / SUSPECT_FILE).exists() or not looks_sound(folder)
 
 

@@ -23,6 +23,10 @@ from aspen.config.values import (
 from aspen.errors import ConfigError
 from aspen.identity import Address
 
+# Maximum number of addresses in one setting, such as `host` or `http_addr`.
+_LISTEN_ADDRESSES: Final = 16
+
+
 LISTEN_SETTINGS: Final = frozenset(
     {
         "host",
@@ -114,8 +118,8 @@ def address_list_errors(setting: str, text_untrusted: str) -> Iterator[str]:
 
 def _list_errors(setting: str, addresses: Sequence[tuple[str, int | None]]) -> Iterator[str]:
     """The ports are None if another setting has the port for all hosts."""
-    if len(addresses) > limits.LISTEN_ADDRESSES:
-        yield f"{setting}: at most {limits.LISTEN_ADDRESSES} addresses are allowed, but got {len(addresses)}"
+    if len(addresses) > _LISTEN_ADDRESSES:
+        yield f"{setting}: at most {_LISTEN_ADDRESSES} addresses are allowed, but got {len(addresses)}"
         return
     for (host, port), (other_host, other_port) in combinations(addresses, 2):
         if port == other_port and port != 0 and (overlap := describe_overlap(host, other_host)):

@@ -18,7 +18,6 @@ from enum import StrEnum
 from math import inf
 from typing import Final, NamedTuple
 
-from aspen.base import limits
 from aspen.base.batch_reader import BatchReader
 from aspen.base.tasks import Tasks
 from aspen.dns.client import query_tcp
@@ -55,6 +54,10 @@ _DNS_UPSTREAM_BATCH_RESPONSES: Final = 256
 _DNS_UPSTREAM_TCP_CONNECTIONS: Final = 32
 # A longer datagram from a resolver is treated as truncated.
 _DNS_UPSTREAM_UDP_BYTES: Final = 4_096
+
+# An unanswered datagram is sent again at this interval.
+DNS_UPSTREAM_RESEND_MS: int = 800  # not `Final`, because tests change it
+
 
 _FINAL_RCODES: Final = frozenset({Rcode.NOERROR, Rcode.NXDOMAIN, Rcode.YXDOMAIN})
 """The response codes that say something about the name. After any other, the next resolver is asked."""
@@ -157,7 +160,7 @@ class ResolverQuery:
 
     def start(self, now_s: float) -> None:
         """Have the query sent from a new socket, in the next iteration of the event loop."""
-        self.resend_at_s = now_s + limits.DNS_UPSTREAM_RESEND_MS / 1_000
+        self.resend_at_s = now_s + DNS_UPSTREAM_RESEND_MS / 1_000
         question = self._question
         self._message = build_query(
             self._sockets.random_id(),
@@ -171,7 +174,7 @@ class ResolverQuery:
         self._sockets.send_soon(self)
 
     def resend(self, now_s: float) -> None:
-        self.resend_at_s = now_s + limits.DNS_UPSTREAM_RESEND_MS / 1_000
+        self.resend_at_s = now_s + DNS_UPSTREAM_RESEND_MS / 1_000
         self._send()
 
     def cancel(self) -> None:

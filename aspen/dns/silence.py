@@ -10,9 +10,12 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from aspen.base import limits
 from aspen.base.ratelimit import keep_latest
 from aspen.dns.exchange import Server
+
+# A server that didn't respond is tried last for this long. A process remembers this many for each transport.
+DNS_SILENT_SERVER_MS: Final = 30_000
+_DNS_SILENT_SERVERS: Final = 1_024
 
 
 class SilentServers:
@@ -22,8 +25,8 @@ class SilentServers:
         self._until_s: dict[Server, float] = {}
 
     def add(self, server: Server) -> None:
-        until_s = time.monotonic() + limits.DNS_SILENT_SERVER_MS / 1_000
-        keep_latest(self._until_s, server, until_s, limits.DNS_SILENT_SERVERS)
+        until_s = time.monotonic() + DNS_SILENT_SERVER_MS / 1_000
+        keep_latest(self._until_s, server, until_s, _DNS_SILENT_SERVERS)
 
     def discard(self, server: Server) -> None:
         self._until_s.pop(server, None)

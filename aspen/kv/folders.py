@@ -45,6 +45,10 @@ from aspen.state.kv.validation import validate_key
 # Each of its transactions is tried this many times if it conflicts with other writes.
 _KV_FOLDER_TRIES: Final = 10
 
+# The preview of a folder lists this many keys.
+KV_PREVIEW_KEYS: Final = 100
+
+
 Write = Callable[[KvTxn], Awaitable[KvTxnResult]]
 _Plan = Callable[[list[KvEntry]], tuple[KvTxn, int]]
 """Returns the transaction for a batch of keys in the current state, and the number of keys that it skips."""
@@ -103,7 +107,7 @@ class Folders:
                 size += len(entry.value)
                 leased += bool(entry.lease)
                 conflicts += has_conflict
-                if len(first_keys) < limits.KV_PREVIEW_KEYS:
+                if len(first_keys) < KV_PREVIEW_KEYS:
                     first_keys.append(FolderKey(entry.key, len(entry.value), bool(entry.lease), has_conflict))
         return FolderPreview(
             revision, count, size, leased, conflicts, tuple(first_keys), complete=rest is None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from aspen.base import limits
 from aspen.base.eventual import Eventual, then
 from aspen.errors import KeyValueStoreError
 from aspen.http.server.request import freshness_headers
@@ -12,6 +11,9 @@ from aspen.http.server.routing import Call
 from aspen.http.submitter import Submitter
 from aspen.kv.watches import WatchHub
 from aspen.state.ports import Consistency
+
+# A stale read with `min_revision` waits at most this long for the replica to catch up.
+KV_MIN_REVISION_MS: int = 4_000  # not `Final`, because tests change it
 
 
 def when_fresh(call: Call, proposer: Submitter, hub: WatchHub, revision: int = 0) -> Eventual[None]:
@@ -33,7 +35,7 @@ def when_fresh(call: Call, proposer: Submitter, hub: WatchHub, revision: int = 0
 async def _reach(call: Call, proposer: Submitter, hub: WatchHub, revision: int) -> None:
     is_stale_read = call.query.get("consistency") == Consistency.STALE
     try:
-        async with asyncio.timeout(limits.KV_MIN_REVISION_MS / 1_000 if is_stale_read else 0):
+        async with asyncio.timeout(KV_MIN_REVISION_MS / 1_000 if is_stale_read else 0):
             await hub.wait_past(revision - 1)
     except TimeoutError:
         raise KeyValueStoreError.FutureRevision(f"this node hasn't reached revision {revision}") from None

@@ -41,6 +41,10 @@ log = structlog.get_logger("aspen.kv")
 # Watches are indexed by at most this many bytes of their keys, which bounds the lookups for one change.
 KV_WATCH_INDEX_BYTES: Final = 64
 
+# The watches of a node share a cache of recent changes, which is limited to this many revisions and bytes.
+KV_WATCH_RECENT: Final = 1_024
+_KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
+
 
 class RevisionChanges:
     """The changes of one revision, in key order."""
@@ -275,7 +279,7 @@ class WatchHub:
     def _add_to_cache(self, batch: RevisionChanges) -> None:
         self._recent.append(batch)
         self._recent_bytes += batch.size
-        while len(self._recent) > limits.KV_WATCH_RECENT or self._recent_bytes > limits.KV_WATCH_RECENT_BYTES:
+        while len(self._recent) > KV_WATCH_RECENT or self._recent_bytes > _KV_WATCH_RECENT_BYTES:
             oldest = self._recent.popleft()
             self._recent_bytes -= oldest.size
             self._recent_after = oldest.revision

@@ -50,6 +50,24 @@ ALPN: Final = "doq"
 _LENGTH_BYTES: Final = 2
 _STREAM_CLOSED_ERRORS: Final = (RuntimeError, ValueError)  # raised by aioquic for an ended or reset stream
 
+# The maximum number of concurrent handshakes.
+DOQ_HANDSHAKES: Final = 64
+
+# Above this many concurrent handshakes, new clients must first validate their address (QUIC Retry).
+DOQ_RETRY_ABOVE: Final = 16
+
+# A stream carries a two-byte length and one message.
+DOQ_STREAM_BYTES: Final = 2 + 65_535
+
+# The maximum amount of received but unprocessed data on one connection.
+DOQ_WINDOW_BYTES: Final = 262_144
+
+# A connection is closed after this long without a datagram.
+DOQ_IDLE_MS: Final = 10_000
+
+# A connection is closed after this long without a query, even if the client sends other traffic.
+DOQ_QUERY_IDLE_MS: Final = 30_000
+
 
 class DoqError(IntEnum):
     """The DoQ error codes (RFC 9250 §8.4)."""
@@ -98,7 +116,7 @@ class DoqConnection(Connection):
     def _expires_at(self) -> float:
         if self.state is State.HANDSHAKE:
             return self.opened_at + limits.TLS_HANDSHAKE_MS / 1_000
-        idle_deadline = self._last_query_at + limits.DOQ_QUERY_IDLE_MS / 1_000
+        idle_deadline = self._last_query_at + DOQ_QUERY_IDLE_MS / 1_000
         oldest = next(iter(self._partial_queries.values()), None)
         if oldest is None:
             return idle_deadline
@@ -274,8 +292,8 @@ class DoqServer(Driver[DoqConnection]):
             identity,
             max_connections=limits.DOQ_CONNECTIONS,
             per_client=limits.DOQ_CONNECTIONS_PER_CLIENT,
-            handshakes=limits.DOQ_HANDSHAKES,
-            retry_above=limits.DOQ_RETRY_ABOVE,
+            handshakes=DOQ_HANDSHAKES,
+            retry_above=DOQ_RETRY_ABOVE,
         )
         self.answers = answers
         self.proxies = proxies
@@ -314,9 +332,9 @@ class DoqServer(Driver[DoqConnection]):
         bundle = self._certificates.bundle
         settings = configuration(
             [ALPN],
-            limits.DOQ_IDLE_MS / 1_000,
-            max_data=limits.DOQ_WINDOW_BYTES,
-            max_stream_data=limits.DOQ_STREAM_BYTES,
+            DOQ_IDLE_MS / 1_000,
+            max_data=DOQ_WINDOW_BYTES,
+            max_stream_data=DOQ_STREAM_BYTES,
             certificate=bundle.chain[0],
             certificate_chain=list(bundle.chain[1:]),
             private_key=bundle.private_key,

@@ -45,6 +45,18 @@ _AXFR_PATTERN: Final = AXFR.to_bytes(2, "big") + _CLASS_IN
 _TSIG_PATTERN: Final = TSIG.to_bytes(2, "big")
 _IXFR_PATTERN: Final = IXFR.to_bytes(2, "big") + _CLASS_IN
 
+# The maximum size of a forwarded query, including the client's address.
+DNS_FORWARD_BYTES: Final = 8_192
+
+# The buffer size of the channel between a worker and the node process.
+DNS_FORWARD_BUFFER_BYTES: Final = 1_048_576
+
+# This part of the burst of upstream queries is reserved for clients that stay within
+# `DNS_UPSTREAM_LIGHT_PER_S` and the following burst size.
+DNS_UPSTREAM_RESERVE: Final = 300
+DNS_UPSTREAM_LIGHT_BURST: Final = 50
+
+
 _FORWARDED_OPCODES: Final = frozenset({4 << 3, 5 << 3})
 """The opcodes NOTIFY and UPDATE, shifted to their position in the first flags byte."""
 
@@ -155,8 +167,8 @@ def upstream_rate_limiter() -> SharedRateLimiter:
     """
     return SharedRateLimiter(
         total=Rate(limits.DNS_UPSTREAM_PER_S, limits.DNS_UPSTREAM_BURST),
-        light=Rate(limits.DNS_UPSTREAM_LIGHT_PER_S, limits.DNS_UPSTREAM_LIGHT_BURST),
-        reserve=limits.DNS_UPSTREAM_RESERVE,
+        light=Rate(limits.DNS_UPSTREAM_LIGHT_PER_S, DNS_UPSTREAM_LIGHT_BURST),
+        reserve=DNS_UPSTREAM_RESERVE,
     )
 
 
@@ -165,7 +177,7 @@ def create_forward_sockets() -> tuple[socket.socket, socket.socket]:
     node, worker = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     for end in (node, worker):
         end.setblocking(False)
-        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.DNS_FORWARD_BUFFER_BYTES)
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DNS_FORWARD_BUFFER_BYTES)
     return node, worker
 
 
@@ -183,7 +195,7 @@ def receive_from_worker(pair: socket.socket) -> list[ForwardedDatagram]:
     messages = []
     try:
         for _ in range(limits.DNS_UDP_BATCH):
-            messages.append(pair.recv(limits.DNS_FORWARD_BYTES))
+            messages.append(pair.recv(DNS_FORWARD_BYTES))
     except OSError:  # BlockingIOError means that there are no more datagrams.
         pass
     return [_new_tuple(ForwardedDatagram, _DECODER.decode(message)) for message in messages]

@@ -33,6 +33,13 @@ from aspen.nameserver.forward import DatagramHandler, ForwardedDatagram, receive
 
 log = structlog.get_logger("aspen.dns.forward")
 
+# The maximum number of forwarded queries in flight, and their sustained rate.
+DNS_FORWARDED: int = 1_024  # not `Final`, because tests change it
+DNS_FORWARDED_PER_S: float = 5_000.0  # not `Final`, because tests change it
+
+# The workers' datagrams are dropped above `DNS_UPSTREAM_DATAGRAMS_PER_S` and this burst size.
+DNS_UPSTREAM_DATAGRAMS_BURST: int = 4_000  # not `Final`, because tests change it
+
 
 class UpstreamHandler(Protocol):
     """Answers the datagrams that may need a resolver."""
@@ -54,14 +61,14 @@ class _Lane:
     def __init__(self, answer: DatagramHandler) -> None:
         self.answer = answer
         self.tasks: ConcurrencyLimiter[asyncio.Task[None]] = ConcurrencyLimiter(
-            total=limits.DNS_FORWARDED, per_client=limits.DNS_FORWARDED
+            total=DNS_FORWARDED, per_client=DNS_FORWARDED
         )
         """The queries currently being answered."""
-        self._rate_limiter = RateLimiter(Rate(limits.DNS_FORWARDED_PER_S, limits.DNS_FORWARDED), peers=1)
+        self._rate_limiter = RateLimiter(Rate(DNS_FORWARDED_PER_S, DNS_FORWARDED), peers=1)
         """Keeps a flood of queries from starving Raft, which runs on the same event loop."""
 
     def has_room(self, client: str, now_s: float) -> bool:
-        free_slots = limits.DNS_FORWARDED - len(self.tasks)
+        free_slots = DNS_FORWARDED - len(self.tasks)
         # All clients share one token bucket. `take` returns the time to wait, which is 0 if a token is free.
         return self.tasks.count(client) < free_slots and self._rate_limiter.take(None, now_s) == 0
 
@@ -111,7 +118,7 @@ class ForwardedQueries:
         self._upstream = upstream
         self._main_lane = _Lane(answer)
         self._upstream_lane = _Lane(answer if upstream is None else upstream.datagram)
-        rate = Rate(limits.DNS_UPSTREAM_DATAGRAMS_PER_S, limits.DNS_UPSTREAM_DATAGRAMS_BURST)
+        rate = Rate(limits.DNS_UPSTREAM_DATAGRAMS_PER_S, DNS_UPSTREAM_DATAGRAMS_BURST)
         self._upstream_limiter = RateLimiter(rate, peers=1)
         """Many workers together may pass on more queries than this process could even reject."""
         self._pending: set[PendingReply] = set()

@@ -10,10 +10,18 @@ payload size instead. Large replies are fragmented and amplify reflection attack
 
 from __future__ import annotations
 
+from typing import Final
+
 from aspen.base import limits
 from aspen.base.networks import PRIVATE_NETWORKS
 from aspen.base.ratelimit import Rate, RateLimiter
 from aspen.dns.wire.message import parse_query
+
+# The largest UDP payload size that resolvers offer by default. A client must offer more to get a large reply.
+DNS_UDP_RESOLVER_BYTES: Final = 4_096
+
+# One process tracks the large replies to this many clients.
+_DNS_UDP_LARGE_CLIENTS: Final = 4_096
 
 
 class LargeReplyLimiter:
@@ -21,11 +29,11 @@ class LargeReplyLimiter:
 
     def __init__(self) -> None:
         rate = Rate(limits.DNS_UDP_LARGE_PER_S, limits.DNS_UDP_LARGE_BURST)
-        self._clients = RateLimiter(rate, peers=limits.DNS_UDP_LARGE_CLIENTS)
+        self._clients = RateLimiter(rate, peers=_DNS_UDP_LARGE_CLIENTS)
 
     def admit(self, query: bytes, client: bytes, now_s: float) -> bool:
         """Return True if a valid query from `client`, a packed IP address, may get a large reply."""
         edns = parse_query(query).edns
-        if edns is None or edns.udp_bytes <= limits.DNS_UDP_RESOLVER_BYTES:
+        if edns is None or edns.udp_bytes <= DNS_UDP_RESOLVER_BYTES:
             return False
         return client in PRIVATE_NETWORKS and self._clients.take(client, now_s) == 0

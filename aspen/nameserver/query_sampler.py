@@ -46,6 +46,9 @@ _REPORT_S: Final = _QUERY_REPORT_MS / 1_000
 _TSIG_PATTERN: Final = TSIG.to_bytes(2, "big")
 _WEIGHT_GROWTH: Final = 4
 
+# A watch shows only the records that are within this many bytes from the start of the reply.
+QUERY_WATCH_REPLY_BYTES: Final = 768
+
 
 class Thinner:
     """Picks all events up to a rate, and above it about `per_s` random events per second.
@@ -364,7 +367,7 @@ class QuerySampler:
         return Sample(transport, client, subnet, key, is_forwarded, name, qtype, rcode, len(reply), weight)
 
     def _add_match(self, matcher: _Matcher, reply: bytes, sample: Sample) -> None:
-        reply_start = reply[: limits.QUERY_WATCH_REPLY_BYTES]
+        reply_start = reply[:QUERY_WATCH_REPLY_BYTES]
         self._matches.append(Match(matcher.watch_id, sample, time.time_ns() // 1_000_000, reply_start))
         self._report_if_full()
 

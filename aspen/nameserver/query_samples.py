@@ -15,11 +15,13 @@ from typing import Final
 
 import msgspec
 
-from aspen.base.limits import QUERY_MESSAGE_BYTES
 from aspen.dns.answer.views import Subnet, ViewNames
 
 # A worker keeps this much of its reports while the node process is busy.
 _QUERY_BACKLOG_BYTES: Final = 1_024 * 1_024
+
+# The maximum size of a message between a worker's sampler and the node process, in either direction.
+QUERY_MESSAGE_BYTES: Final = 96 * 1_024
 
 
 class Sample(msgspec.Struct, array_like=True, gc=False):

@@ -32,6 +32,11 @@ _ITEM_BYTES: Final = 64
 _NO_INSTANCES: Final = Instances()
 _CHANGED: Final = -1
 
+# A process that answers DNS queries looks for changed services at most this often. After more than this many
+# changes to the store, it compares each service instead.
+_SERVICE_HISTORY_MS: Final = 1
+SERVICE_HISTORY_CHANGES: Final = 4_096
+
 
 @dataclass(slots=True)
 class _Service:
@@ -62,7 +67,7 @@ class RegistryReader:
         now_s = self._monotonic_s()
         if now_s >= self._history_due_s:
             self._follow_history()
-            self._history_due_s = now_s + limits.SERVICE_HISTORY_MS / 1_000
+            self._history_due_s = now_s + _SERVICE_HISTORY_MS / 1_000
         cached = self._services.get(service)
         if cached is not None and (
             cached.generation == self._generation or now_s - cached.read_at_s < _SERVICE_CACHE_MS / 1_000
@@ -86,7 +91,7 @@ class RegistryReader:
         return min(self._key_count * limits.SERVICE_REPLY_BYTES, limits.SERVICE_REPLIES_BYTES)
 
     def _follow_history(self) -> None:
-        self._position, keys = self._store.changed_keys(self._position, limits.SERVICE_HISTORY_CHANGES)
+        self._position, keys = self._store.changed_keys(self._position, SERVICE_HISTORY_CHANGES)
         if keys is None:
             self._generation += 1
             return

@@ -20,7 +20,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from aspen.base import limits
 from aspen.base.tasks import Tasks
 from aspen.config import LogFormat, LogLevel
 from aspen.dns.answer.lookup import DnsSettings
@@ -43,6 +42,12 @@ log = structlog.get_logger("aspen.dns.udp")
 # A crashed worker is restarted with exponential backoff between these delays.
 _DNS_WORKER_RESTART_MIN_MS: Final = 100
 _DNS_WORKER_RESTART_MAX_MS: Final = 5_000
+
+# A worker that sends no heartbeat for this long is considered stuck.
+DNS_WORKER_STUCK_MS: Final = 10_000
+
+# A worker that hasn't exited this long after being asked to stop is killed.
+DNS_WORKER_STOP_MS: Final = 2_000
 
 
 class UdpWorkers:
@@ -189,7 +194,7 @@ class UdpWorkers:
         with suppress(ProcessLookupError):  # The process has just exited.
             process.terminate()
         try:
-            await asyncio.wait_for(process.wait(), limits.DNS_WORKER_STOP_MS / 1_000)
+            await asyncio.wait_for(process.wait(), DNS_WORKER_STOP_MS / 1_000)
         except TimeoutError:
             with suppress(ProcessLookupError):
                 process.kill()
@@ -226,7 +231,7 @@ class WorkerHeartbeats:
 
     def stuck_workers(self, now_ms: int) -> list[int]:
         """Return the indexes of the workers whose heartbeat has stopped."""
-        cutoff_ms = now_ms - limits.DNS_WORKER_STUCK_MS
+        cutoff_ms = now_ms - DNS_WORKER_STUCK_MS
         return [worker for worker, (_, since_ms) in enumerate(self._last_heartbeats) if since_ms < cutoff_ms]
 
 

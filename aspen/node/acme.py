@@ -53,6 +53,12 @@ from aspen.transport.tls.order_selection import CertificateRequest, HttpsSetting
 
 log = structlog.get_logger("aspen.tls")
 
+# The node is degraded when its certificate expires within 14 days or within a quarter of its lifetime,
+# whichever is shorter. ACME renews earlier, when a third of the lifetime remains.
+_CERTIFICATE_WARN_S: Final = 14 * 86_400
+CERTIFICATE_WARN_FRACTION: Final = 1 / 4
+
+
 _BIND_REMEDIES: Final[dict[int | None, str]] = {
     errno.EADDRINUSE: ": stop the program that has the port",
     errno.EACCES: ": give the node CAP_NET_BIND_SERVICE, as the supplied aspen.service does",
@@ -401,6 +407,6 @@ def check_certificate(bundle: Bundle | None, wall_s: float) -> Iterator[Observat
     if remaining_s <= 0:
         details = f"the certificate expired {-remaining_s / 86_400:.1f} days ago"
         yield Observation(codes.CERTIFICATE_EXPIRED, details)
-    elif remaining_s < min(limits.CERTIFICATE_WARN_S, lifetime_s * limits.CERTIFICATE_WARN_FRACTION):
+    elif remaining_s < min(_CERTIFICATE_WARN_S, lifetime_s * CERTIFICATE_WARN_FRACTION):
         details = f"the certificate expires in {remaining_s / 86_400:.1f} days"
         yield Observation(codes.CERTIFICATE_EXPIRING, details)

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from prometheus_client.metrics_core import Metric
 
-from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.base.telemetry.metrics import gauge
 from aspen.cluster.duties import LeaderTask
@@ -31,6 +30,9 @@ from aspen.zones.aliases.failures import AliasFailure, AliasFailures
 from aspen.zones.aliases.reader import Aliases
 from aspen.zones.aliases.updater import AliasReporter, AliasUpdater
 from aspen.zones.aliases.watch import AliasWatch
+
+# Every node looks for changes that affect aliases at this interval.
+ALIAS_CHECK_MS: Final = 500
 
 
 class NodeAliases(Part):
@@ -63,7 +65,7 @@ class NodeAliases(Part):
 
     async def _keep_watching(self) -> None:
         while True:
-            await asyncio.sleep(limits.ALIAS_CHECK_MS / 1_000)
+            await asyncio.sleep(ALIAS_CHECK_MS / 1_000)
             await self._watch.refresh(int(self.node.now_s()))
             if self._watch.backlog.due:
                 self.node.leader_task_runner.wake(self._updater)

@@ -73,6 +73,14 @@ from aspen.transport.quic.udp import SocketAddress, host_and_port
 
 log = structlog.get_logger("aspen.join")
 
+# A new node with `init` and no `peers` first looks for an existing cluster for this long. Members call a
+# missing node more often than that.
+INIT_SEARCH_MS: Final = 3_000
+
+# A node that is waiting for a cluster repeats its messages at this interval.
+BOOTSTRAP_TICK_MS: Final = 500
+
+
 RECORD_FILE: Final = "founding.json"
 _REFUSAL_FILE: Final = "init-refused"
 _LEARNED_SOURCE: Final = "told"
@@ -148,7 +156,7 @@ class AutoCluster:
                 self._publish(progress)
                 self._report_if_changed(progress)
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_outcome.wait(), limits.BOOTSTRAP_TICK_MS / 1000)
+                await asyncio.wait_for(self._has_outcome.wait(), BOOTSTRAP_TICK_MS / 1000)
 
     def _describe_search(self) -> str:
         if self._is_rejoining:
@@ -218,7 +226,7 @@ class ClusterSearch:
         self._is_found = False
         self._callers: set[SocketAddress] = set()
         self._probes = Tasks()
-        self._deadline_ms = _now_ms() + limits.INIT_SEARCH_MS
+        self._deadline_ms = _now_ms() + INIT_SEARCH_MS
 
     async def run(self) -> bool:
         """Return True if a cluster has appeared in time."""

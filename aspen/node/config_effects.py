@@ -24,6 +24,11 @@ from aspen.state.member_config import highest_limit
 from aspen.state.zones.audiences import Audiences
 from aspen.zones.privacy import admits_unnamed, refusal
 
+# How many keys and packets `aspen config set` reads at most, to say what a value would publish or delete.
+SHARED_SETTINGS_KEYS_READ: Final = 100
+SHARED_SETTINGS_PACKETS_READ: Final = 2_000
+
+
 CHECKED_SETTINGS: Final = frozenset(
     {
         "dns_server.origins",
@@ -97,10 +102,10 @@ def _publications(node: NodeBase, member: MemberChange) -> Iterator[str]:
 def _published_keys(store: LmdbKvSource, old_prefix: str | None, new_prefix: str) -> Iterator[str]:
     if old_prefix and new_prefix.startswith(old_prefix):
         return
-    keys = [key for key, _ in store.first_under(new_prefix.encode(), limits.SHARED_SETTINGS_KEYS_READ)]
+    keys = [key for key, _ in store.first_under(new_prefix.encode(), SHARED_SETTINGS_KEYS_READ)]
     new_keys = [key for key in keys if not (old_prefix and key.startswith(old_prefix.encode()))]
     effect = "dns_server.kv_prefix would let whoever may query read"
-    if len(keys) == limits.SHARED_SETTINGS_KEYS_READ:
+    if len(keys) == SHARED_SETTINGS_KEYS_READ:
         yield f"{effect} at least {len(keys)} stored keys in DNS"
     elif new_keys:
         count = "1 stored key" if len(new_keys) == 1 else f"{len(new_keys)} stored keys"
@@ -141,7 +146,7 @@ def _expiries(node: NodeBase, voters: Sequence[MemberChange]) -> str:
     if new_s >= old_s or not node.packets.has_expired(new_cutoff_ms, tombstones_before_ms=0):
         return ""
     # Keys are random, so the first ones are a fair sample of a large store.
-    sample = node.packets.records(b"", limits.SHARED_SETTINGS_PACKETS_READ)
+    sample = node.packets.records(b"", SHARED_SETTINGS_PACKETS_READ)
     live = (record for record in sample if not record.tombstone)
     count = sum(old_cutoff_ms <= record.received_at_ms < new_cutoff_ms for record in live)
     total = node.packets.count()

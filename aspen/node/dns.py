@@ -19,7 +19,6 @@ import structlog
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 
-from aspen.base import limits
 from aspen.base.backlog import Backlog
 from aspen.base.internal_errors import INTERNAL_ERRORS
 from aspen.base.networks import packed_address
@@ -81,6 +80,9 @@ log = structlog.get_logger("aspen.dns")
 
 # The node reports its health as `degraded` for this long after a worker restart.
 DNS_WORKER_DEGRADED_MS: Final = 300_000
+
+# A node checks at this interval whether it is in contact with its cluster.
+DNS_STALENESS_POLL_MS: Final = 500
 
 
 def _for_transports(context: AnswerContext) -> AnswerContext:
@@ -352,7 +354,7 @@ class NodeDns(Part):
 
     async def _refresh_periodically(self) -> None:
         while True:
-            await asyncio.sleep(limits.DNS_STALENESS_POLL_MS / 1_000)
+            await asyncio.sleep(DNS_STALENESS_POLL_MS / 1_000)
             self._refresh()
             self._record_udp_failures()
 

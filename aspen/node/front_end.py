@@ -29,6 +29,12 @@ from aspen.state.store.available_memory import available_bytes
 # The workers stop accepting while the sockets on their way to the node reach this share of the file limit.
 _FRONT_END_TRANSIT_FILE_SHARE: Final = 1 / 8
 
+# By default, the workers start after this many successful PUTs and TLS connections in one poll interval.
+FRONT_END_START_LOAD: Final = 200
+
+# The node's health is degraded for this long after a worker has failed.
+FRONT_END_DEGRADED_MS: Final = 60_000
+
 
 def default_worker_count(config: ClusterBootstrapConfig) -> int:
     """Return one worker per core, as far as memory allows. On a single core, it would only add a hop."""
@@ -59,7 +65,7 @@ class FrontEnd(Part):
         """Wait until workers are worth their memory. Most nodes that only serve zones never need them."""
         tls_listeners = [port.tls for port in self._ports().values() if port.tls is not None]
         previous = total = 0
-        while total - previous < limits.FRONT_END_START_LOAD:
+        while total - previous < FRONT_END_START_LOAD:
             await asyncio.sleep(limits.FRONT_END_POLL_MS / 1_000)
             previous = total
             accepted_puts = self._intake.outcomes["stored"] + self._intake.outcomes["known"]
@@ -109,7 +115,7 @@ class FrontEnd(Part):
     def observe(self) -> Iterator[Observation]:
         if self._workers.count and self._workers.failed_at_s is not None:
             ago_s = time.monotonic() - self._workers.failed_at_s
-            if ago_s <= limits.FRONT_END_DEGRADED_MS / 1_000:
+            if ago_s <= FRONT_END_DEGRADED_MS / 1_000:
                 yield Observation(codes.HTTP_WORKER_FAILING, f"a front-end worker failed {ago_s:.0f} s ago")
 
     def metrics(self) -> Iterator[Metric]:

@@ -45,6 +45,19 @@ log = structlog.get_logger("aspen.join")
 # At most this many rejected requests are logged per minute. All of them are counted.
 _JOIN_LOGGED_PER_MINUTE: Final = 12
 
+# At most this many clients may be connected at once to join with a ticket.
+JOIN_TICKET_CLIENTS: Final = 16
+
+# A client must send its request within this time after connecting.
+JOIN_REQUEST_TIMEOUT_MS: Final = 5_000
+
+# After this many invalid tickets per minute, further attempts are throttled.
+JOIN_REFUSED_PER_MINUTE: Final = 60
+
+# A joining node inherits at most this much JSON. Only a very long list of keys or networks exceeds it.
+JOIN_INHERITED_BYTES: Final = 262_144
+
+
 _NODE_ID_ATTEMPTS: Final = 8
 """How many times to try to claim a free node ID, when other nodes are joining concurrently."""
 _ALL_CLIENTS: Final = ""
@@ -73,7 +86,7 @@ class JoinServer(Part):
         self._ticket_clients: dict[bytes, _TicketClient] = {}
         """Ticket clients that are connected, or were until recently."""
         self._add_member_lock = asyncio.Lock()
-        self._invalid_ticket_limiter = RateLimiter(per_minute(limits.JOIN_REFUSED_PER_MINUTE))
+        self._invalid_ticket_limiter = RateLimiter(per_minute(JOIN_REFUSED_PER_MINUTE))
         self._log_limiter = RateLimiter(per_minute(_JOIN_LOGGED_PER_MINUTE))
         self._paused_until_s = 0.0
         serve = network.endpoint.serve
@@ -106,7 +119,7 @@ class JoinServer(Part):
         return None if self._consensus.roster.members else "not_admitted"
 
     def _admit_ticket(self, peer: AuthenticatedPeer) -> str | None:
-        if self._network.endpoint.channel(ALPN_TICKET).accepted_peers >= limits.JOIN_TICKET_CLIENTS:
+        if self._network.endpoint.channel(ALPN_TICKET).accepted_peers >= JOIN_TICKET_CLIENTS:
             return "too_many"
         return self._admit(peer)
 
@@ -115,7 +128,7 @@ class JoinServer(Part):
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-        deadline = loop.call_later(limits.JOIN_REQUEST_TIMEOUT_MS / 1000, self._disconnect, endpoint_id)
+        deadline = loop.call_later(JOIN_REQUEST_TIMEOUT_MS / 1000, self._disconnect, endpoint_id)
         self._ticket_clients[endpoint_id] = _TicketClient(
             loop.time() + limits.JOIN_TIMEOUT_MS / 1000, deadline
         )
@@ -126,7 +139,7 @@ class JoinServer(Part):
         loop = asyncio.get_running_loop()
         if (client := self._ticket_clients.get(endpoint_id)) is not None:
             client.deadline.cancel()
-            remaining_s = min(limits.JOIN_REQUEST_TIMEOUT_MS / 1000, client.requests_until - loop.time())
+            remaining_s = min(JOIN_REQUEST_TIMEOUT_MS / 1000, client.requests_until - loop.time())
             wait_s = max(limits.JOIN_RETRY_MS / 1000, remaining_s)
             client.deadline = loop.call_later(wait_s, self._disconnect, endpoint_id)
 
@@ -165,7 +178,7 @@ class JoinServer(Part):
             raise ConnectionError("the client's deadline has passed")
         self._serving.add(peer.endpoint_id)
         try:
-            frame = await asyncio.wait_for(stream.receive(), limits.JOIN_REQUEST_TIMEOUT_MS / 1000)
+            frame = await asyncio.wait_for(stream.receive(), JOIN_REQUEST_TIMEOUT_MS / 1000)
             if frame is None:
                 raise ConnectionError("the client sent no request")
             request = join.decode_request(frame)
@@ -314,7 +327,7 @@ def _within_limit(values: dict[str, Any]) -> dict[str, Any]:
     Without one of the relay's lists of keys, the new node accepts packets only for the cluster's allow list.
     """
     kept = dict(sorted(values.items(), key=lambda item: len(msgspec.json.encode(item))))
-    while len(msgspec.json.encode(kept)) > limits.JOIN_INHERITED_BYTES:
+    while len(msgspec.json.encode(kept)) > JOIN_INHERITED_BYTES:
         name, _value = kept.popitem()
         log.warning("setting_too_large_to_inherit", setting=name)
     if not {"pkarr.allowed_keys", "pkarr.denied_keys"}.isdisjoint(values.keys() - kept.keys()):

@@ -12,10 +12,14 @@ from typing import Final
 import lmdb
 from prometheus_client.metrics_core import Metric
 
-from aspen.base import limits
 from aspen.errors import StorageError
 from aspen.http.server.routing import Call
 from aspen.operations.node_types import HistorySample, RecentMetrics, Series
+
+# For the dashboard's charts, a node samples a few metrics at this interval, and keeps five minutes of them.
+METRICS_HISTORY_INTERVAL_MS: Final = 2_000
+METRICS_HISTORY_SAMPLES: Final = 151
+
 
 _CHARTED: Final = frozenset(
     {
@@ -38,13 +42,13 @@ class MetricsHistory:
         self._collect = collect
         self._series: dict[_SeriesKey, None] = {}
         """All series so far, in order of appearance. Their labels have only a few possible values."""
-        self._samples: deque[tuple[float, tuple[float, ...]]] = deque(maxlen=limits.METRICS_HISTORY_SAMPLES)
+        self._samples: deque[tuple[float, tuple[float, ...]]] = deque(maxlen=METRICS_HISTORY_SAMPLES)
 
     async def run_forever(self) -> None:
         while True:
             with suppress(StorageError, lmdb.Error, OSError):  # The store is being replaced, or has failed.
                 self._sample()
-            await asyncio.sleep(limits.METRICS_HISTORY_INTERVAL_MS / 1_000)
+            await asyncio.sleep(METRICS_HISTORY_INTERVAL_MS / 1_000)
 
     def _sample(self) -> None:
         values = dict.fromkeys(self._series, 0.0)
@@ -65,4 +69,4 @@ class MetricsHistory:
         samples = tuple(
             HistorySample(round((now_s - at_s) * 1_000), values) for at_s, values in self._samples
         )
-        return RecentMetrics(limits.METRICS_HISTORY_INTERVAL_MS, series, samples)
+        return RecentMetrics(METRICS_HISTORY_INTERVAL_MS, series, samples)

@@ -14,7 +14,6 @@ from typing import Final
 import lmdb
 import structlog
 
-from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.cluster.currency import Currency
 from aspen.cluster.health import codes
@@ -34,6 +33,15 @@ log = structlog.get_logger("aspen.notifications")
 
 _OUTAGES: Final = (codes.NO_QUORUM.name, codes.NO_LEADER.name)
 
+# How often the leader gathers the problems, if there is a destination.
+NOTIFICATION_POLL_MS: Final = 10_000
+
+# How much longer a cluster that has never lost a member may have too few voters, because it is being set up.
+NOTIFICATION_GROWTH_MS: Final = 1_800_000
+
+# How often the leader looks for URLs that are encrypted with an old cluster secret.
+NOTIFICATION_REENCRYPT_MS: Final = 5_000
+
 
 class NodeNotifications(Part):
     def __init__(
@@ -51,9 +59,9 @@ class NodeNotifications(Part):
         self._announcing = asyncio.Lock()
 
     async def start(self) -> None:
-        self.run_in_background(self._repeat(self._announce, limits.NOTIFICATION_POLL_MS), "notifications")
+        self.run_in_background(self._repeat(self._announce, NOTIFICATION_POLL_MS), "notifications")
         self.run_in_background(
-            self._repeat(self._reencrypt, limits.NOTIFICATION_REENCRYPT_MS), "re-encryption of destinations"
+            self._repeat(self._reencrypt, NOTIFICATION_REENCRYPT_MS), "re-encryption of destinations"
         )
 
     async def drain(self) -> None:
@@ -109,7 +117,7 @@ class NodeNotifications(Part):
         """Return True if voters are missing only because the operator is still adding them."""
         if problem.code != codes.VOTERS_MISSING.name or self.node.consensus.roster.removed:
             return False
-        return self.node.clock.wall_ms() - problem.since_ms < limits.NOTIFICATION_GROWTH_MS
+        return self.node.clock.wall_ms() - problem.since_ms < NOTIFICATION_GROWTH_MS
 
     def _follows_a_leader(self) -> bool:
         leader_id = self.node.proposer.freshness().leader_id

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from aspen.base import limits
 from aspen.base.tasks import start_task
 from aspen.config import ClusterBootstrapConfig, RelayMode
 from aspen.config.values import ManualPeer
@@ -24,6 +23,10 @@ from aspen.peers.endpoint import Endpoint
 from aspen.peers.local_addresses import usable_addresses
 from aspen.peers.nat_relay.client import RelayPool
 from aspen.peers.nat_relay.core import MAC_CONTEXT, RelayUrl, parse_relay_url
+
+# A failing address is logged if two checks at this interval both find it failing.
+ADDRESS_FAILURE_CHECK_MS: Final = 500
+
 
 PROTOCOL_VERSION: Final = 1
 """The version of the node-to-node protocol. Nodes with different versions reject each other."""
@@ -105,7 +108,7 @@ class Peering:
         previous: set[Failure] = set()
         reported: set[Failure] = set()
         while True:
-            await asyncio.sleep(limits.ADDRESS_FAILURE_CHECK_MS / 1_000)
+            await asyncio.sleep(ADDRESS_FAILURE_CHECK_MS / 1_000)
             current = self.failures()
             lasting = [failure for failure in current if failure in previous]
             for failure in lasting:

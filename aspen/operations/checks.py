@@ -19,6 +19,10 @@ from aspen.operations import (
 )
 from aspen.operations.conditions import IF_UNCHANGED
 
+# The maximum size of a service's configuration in a request.
+CHECK_CONFIG_BYTES: Final = 196_608
+
+
 AddressState = Literal["pending", "passing", "failing"]
 Verdict = Literal["passing", "failing", "abstaining", "unknown"]
 Mode = Literal["pending", "primary", "backup", "all_failing"]
@@ -224,7 +228,7 @@ PUT: Final = _check(
     answer=CheckWritten,
     errors={409: "`taken`: the service has registered instances, which combine only with backups."},
     parameters=(_DRY_RUN, IF_UNCHANGED),
-    body=Body(CheckConfig, max_bytes=limits.CHECK_CONFIG_BYTES),
+    body=Body(CheckConfig, max_bytes=CHECK_CONFIG_BYTES),
     in_path=(SERVICE,),
     repeatable=True,
     idempotency=Idempotency.ONE_CHANGE,

@@ -12,6 +12,8 @@ from aspen.base import limits
 from aspen.errors import InputError
 from aspen.operations import CONSISTENCY, Body, Exempt, Idempotency, Operation, PathParameter
 
+NOTIFICATION_NAME_CHARS: Final = 63
+
 
 class NewDestination(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     url: str
@@ -38,9 +40,9 @@ class DestinationRemoved(msgspec.Struct, frozen=True):
 
 def check_name(name: str) -> str:
     """Raises `InputError`, without quoting the name, which may be a URL in the wrong place."""
-    if len(name) > limits.NOTIFICATION_NAME_CHARS or not re.fullmatch(r"[A-Za-z0-9][\w.-]*", name, re.ASCII):
+    if len(name) > NOTIFICATION_NAME_CHARS or not re.fullmatch(r"[A-Za-z0-9][\w.-]*", name, re.ASCII):
         raise InputError(
-            f"a destination's name must be 1 to {limits.NOTIFICATION_NAME_CHARS} letters, digits, dots, "
+            f"a destination's name must be 1 to {NOTIFICATION_NAME_CHARS} letters, digits, dots, "
             "hyphens or underscores, and start with a letter or a digit"
         )
     return name

@@ -13,6 +13,10 @@ import msgspec
 from aspen.base import limits
 from aspen.base.limits import DNS_NEGATIVE_TTL_S, TTL_MAX_S
 
+# The maximum lifetime of a DNSSEC key.
+_DNSSEC_LIFETIME_MAX_S: Final = 100 * 366 * 86_400
+
+
 Consistency = Literal["stale", "consistent", "leader"]
 
 
@@ -181,7 +185,7 @@ class RRsetState(StrEnum):
 
 ParentProblem = Literal["", "no-servers", "unreachable", "no-ds", "foreign-ds", "obsolete-ds"]
 _NSEC3PARAM_CHARS: Final = 600  # The salt has up to 255 bytes, in hexadecimal.
-_Lifetime = Annotated[int, msgspec.Meta(ge=0, le=limits.DNSSEC_LIFETIME_MAX_S)]
+_Lifetime = Annotated[int, msgspec.Meta(ge=0, le=_DNSSEC_LIFETIME_MAX_S)]
 
 
 class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -54,6 +54,9 @@ CLOSE_REFUSED: Final = 1
 _APPLICATION_ERROR: Final = 0x0C
 _NO_COMMON_ALPN: Final = 0x100 + AlertDescription.no_application_protocol  # RFC 9001 §4.8
 
+# An inbound connection must be authenticated within this time.
+NET_HANDSHAKE_MS: Final = 5_000
+
 
 class FrameSender(Protocol):
     """A TCP connection that carries frames on behalf of a QUIC connection."""
@@ -113,7 +116,7 @@ class NodeConnection(Connection):
         self._tcp_starts_at: int | None = None
         """If set, `tcp` starts to transmit once that many of those bytes have been acknowledged."""
         self._credentials = credentials
-        timeout_ms = limits.NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS
+        timeout_ms = NET_HANDSHAKE_MS if listener_id is None else limits.NET_DIAL_MS
         self._handshake_deadline = now + timeout_ms / 1000
         self._unauthenticated_bytes = 0
         self.authenticated_peer: AuthenticatedPeer

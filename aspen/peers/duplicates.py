@@ -32,6 +32,10 @@ log = structlog.get_logger("aspen.net")
 # If the first process still sends something this long after the second one appeared, it counts as alive.
 _NET_DUPLICATE_ALIVE_MS: Final = 500
 
+# If the first of two processes with the same key does not respond within this time, the second replaces it.
+NET_DUPLICATE_WAIT_MS: Final = 2_000
+
+
 _Process = tuple[EndpointId, bytes]
 """A process is identified by its endpoint ID and its incarnation."""
 
@@ -60,7 +64,7 @@ class DuplicateGuard:
         if most_recent.last_received_at >= first_seen + _NET_DUPLICATE_ALIVE_MS / 1000:
             self._log_once(peer, running=most_recent, refused=connection)
             return "duplicate"
-        if now < first_seen + limits.NET_DUPLICATE_WAIT_MS / 1000:
+        if now < first_seen + NET_DUPLICATE_WAIT_MS / 1000:
             for other in incumbents:
                 other.quic.send_ping(uid=0)
                 self._driver.mark_dirty(other)

@@ -31,6 +31,17 @@ from aspen.transport.quic.driver import Ancillary, Datagram, Driver, State
 from aspen.transport.quic.internals import ExtendedQuicConnection, configuration, make_certificate
 from aspen.transport.quic.udp import SocketAddress
 
+# The connection to a dead peer is closed within this time.
+NET_IDLE_MS: Final = 10_000
+
+# With this many connections in the handshake, new clients must first validate their address (QUIC Retry).
+NET_RETRY_ABOVE: Final = 16
+
+# Datagrams on loopback can be larger. This is the most that aioquic supports, because it encodes the length
+# of stream data in 14 bits.
+NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384
+
+
 ALPN_RAFT: Final = "aspen-raft/1"
 ALPN_GOSSIP: Final = "aspen-gossip/1"
 ALPN_BOOTSTRAP: Final = "aspen-found/1"
@@ -113,7 +124,7 @@ class Endpoint(Driver[NodeConnection]):
             max_connections=limits.NET_CONNECTIONS,
             per_client=limits.NET_CONNECTIONS,
             handshakes=limits.NET_UNAUTHENTICATED,
-            retry_above=limits.NET_RETRY_ABOVE,
+            retry_above=NET_RETRY_ABOVE,
         )
         self._identity = identity
         self.own_id = identity.endpoint_id
@@ -132,8 +143,8 @@ class Endpoint(Driver[NodeConnection]):
         self._duplicates = DuplicateGuard(self, (ALPN_RAFT, ALPN_GOSSIP))
         self._channels: dict[str, Channel] = {}
         self._credentials: dict[str, Credentials] = {}
-        self._idle_s = limits.NET_IDLE_MS / 1000
-        self._loopback_datagram_bytes = limits.NET_LOOPBACK_DATAGRAM_BYTES
+        self._idle_s = NET_IDLE_MS / 1000
+        self._loopback_datagram_bytes = NET_LOOPBACK_DATAGRAM_BYTES
         self._keepalive: asyncio.TimerHandle | None = None
         self.on_caller: Callable[[SocketAddress], None] = lambda _: None
         """Called with the unverified sender of a packet that belongs to no current connection."""

@@ -36,9 +36,12 @@ from typing import Any, Final
 
 import blake3
 
-from aspen.base.limits import NET_HELLO_BYTES
 from aspen.errors import HandshakeError
 from aspen.identity import Authenticator, ClusterSecrets, EndpointId, Identity, verify
+
+# The maximum size of one handshake message.
+NET_HELLO_BYTES: Final = 1_024
+
 
 MAC_CONTEXT: Final = "aspen 2026 quic handshake v1"
 # `wrong_cookie` means that the cluster secrets differ. "Cookie" is the former name of the cluster secret.

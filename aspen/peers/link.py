@@ -60,6 +60,21 @@ NET_UNREACHABLE_REPORT_INTERVAL_MS: Final = 100
 _TICK_S: Final = _NET_PROBE_TICK_MS / 1000
 _MAX_BACKOFF_EXPONENT: Final = 16
 
+# The backoff after a failed dial grows up to this delay.
+NET_RECONNECT_MAX_MS: Final = 2_000
+
+# If there is no direct connection after this long, the peer is also dialled through a NAT relay.
+NET_RELAY_AFTER_MS: Final = 300
+
+# While a peer is reached through a NAT relay, direct dials are retried at an interval that doubles from the
+# minimum to the maximum. The maximum is below 30 s because many NATs forget a mapping after that time, even
+# though RFC 4787 §4.3 requires them to keep it longer.
+NET_PROBE_MIN_MS: Final = 1_000
+_NET_PROBE_MAX_MS: Final = 25_000
+
+# When this much is queued for one peer, further messages are dropped.
+NET_SEND_BACKLOG_BYTES: Final = 32 * 1_048_576
+
 
 class LinkState(Enum):
     """The state of a link's two possible connections, `Link.direct` and `Link.relayed`."""
@@ -137,7 +152,7 @@ class Probe:
     def __init__(self) -> None:
         self._addresses: frozenset[Address] = frozenset()
         self._next_at = 0.0
-        self._interval_ms = limits.NET_PROBE_MIN_MS
+        self._interval_ms = NET_PROBE_MIN_MS
 
     def try_start_attempt(self, addresses: Sequence[Address], now: float, rng: random.Random) -> bool:
         """Return True if it is time to dial, and schedule the next dial. A new address resets the backoff."""
@@ -145,13 +160,13 @@ class Probe:
         has_new_address = not current.issubset(self._addresses)
         if has_new_address:
             self._next_at = 0.0
-            self._interval_ms = limits.NET_PROBE_MIN_MS
+            self._interval_ms = NET_PROBE_MIN_MS
         self._addresses = current
         if not addresses or now < self._next_at:
             return False
         jitter = 0.5 + rng.random() / 2
         self._next_at = now + self._interval_ms * jitter / 1000
-        self._interval_ms = min(2 * self._interval_ms, limits.NET_PROBE_MAX_MS)
+        self._interval_ms = min(2 * self._interval_ms, _NET_PROBE_MAX_MS)
         return True
 
 
@@ -216,7 +231,7 @@ class Link:
             invariant(largest <= limits.RAFT_FRAME_BYTES, "a frame is larger than any peer accepts")
         connection = self.connection
         if connection is not None:
-            is_full = self.queued_bytes + size + connection.backlog_bytes() > limits.NET_SEND_BACKLOG_BYTES
+            is_full = self.queued_bytes + size + connection.backlog_bytes() > NET_SEND_BACKLOG_BYTES
         else:
             # An empty queue accepts any size. Otherwise a frame above the limit could never be queued.
             is_full = self.queued_bytes > 0 and self.queued_bytes + size > NET_DIAL_BACKLOG_BYTES
@@ -264,7 +279,7 @@ class Link:
         self.drop_queued_frames()
         self.fail_waiters("the peer can't be reached")
         exponent = min(self.failures, _MAX_BACKOFF_EXPONENT)
-        ceiling_ms = min(limits.NET_RECONNECT_MAX_MS, limits.NET_RECONNECT_MIN_MS * 2**exponent)
+        ceiling_ms = min(NET_RECONNECT_MAX_MS, limits.NET_RECONNECT_MIN_MS * 2**exponent)
         wait_ms = max(limits.NET_RECONNECT_MIN_MS, ceiling_ms * rng.random())
         self.failures += 1
         self.retry_at = now + wait_ms / 1000
@@ -315,7 +330,7 @@ class Dialler:
         if not addresses:
             return self._dial_relay(link)
         self._dial(link, addresses)
-        asyncio.get_running_loop().call_later(limits.NET_RELAY_AFTER_MS / 1000, self.try_relay, link)
+        asyncio.get_running_loop().call_later(NET_RELAY_AFTER_MS / 1000, self.try_relay, link)
         return True
 
     def try_relay(self, link: Link) -> None:

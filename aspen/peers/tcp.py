@@ -67,6 +67,10 @@ _NET_TCP_STALL_MS: Final = 5_000
 # The listener waits this long after `accept` fails, for example because too many files are open.
 _NET_TCP_ACCEPT_BACKOFF_MS: Final = 1_000
 
+# The backoff between TCP connection attempts doubles from the minimum to the maximum.
+NET_TCP_RETRY_MIN_MS: Final = 500
+_NET_TCP_RETRY_MAX_MS: Final = 60_000
+
 
 class ChannelCallbacks(Protocol):
     """The callbacks through which TCP connections notify their protocol's channel."""
@@ -413,14 +417,14 @@ class TcpConnections:
 
     async def _maintain_connection(self, connection: NodeConnection) -> None:
         """Keep a TCP connection open, backing off exponentially while connections fail quickly."""
-        backoff_s = limits.NET_TCP_RETRY_MIN_MS / 1000
+        backoff_s = NET_TCP_RETRY_MIN_MS / 1000
         while True:
             lifetime_s = await self._use_tcp(connection)
             if lifetime_s < backoff_s:
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311  jitter, not secrecy
-            elif lifetime_s > limits.NET_TCP_RETRY_MAX_MS / 1000:
-                backoff_s = limits.NET_TCP_RETRY_MIN_MS / 1000
-            backoff_s = min(2 * backoff_s, limits.NET_TCP_RETRY_MAX_MS / 1000)
+            elif lifetime_s > _NET_TCP_RETRY_MAX_MS / 1000:
+                backoff_s = NET_TCP_RETRY_MIN_MS / 1000
+            backoff_s = min(2 * backoff_s, _NET_TCP_RETRY_MAX_MS / 1000)
 
     async def _use_tcp(self, connection: NodeConnection) -> float:
         """Send frames over TCP until it fails. Return how many seconds it lasted, or 0 if the dial failed."""

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
-from aspen.base import limits
 from aspen.pkarr.core.krpc import InvalidItem
 from aspen.pkarr.core.packet import order
 from aspen.pkarr.dht_network import DhtItem, DhtNetwork
 from aspen.state.packets.overdue import Choice, OverduePackets
 from aspen.state.packets.table import LmdbPackets, PacketRecord
+
+# A request for a stored packet waits this long for a newer one. pkarr's clients time out after two seconds.
+DHT_REFRESH_WAIT_MS: Final = 1_500
 
 
 def supersedes(item: DhtItem, stored: PacketRecord | None) -> bool:
@@ -64,4 +67,4 @@ class PacketChooser:
     async def refresh(self, public_key: bytes) -> None:
         """Like `start_refresh`, but wait briefly for the lookup. Its failure isn't an error."""
         if (lookup := self.start_refresh(public_key)) is not None:
-            await asyncio.wait({lookup}, timeout=limits.DHT_REFRESH_WAIT_MS / 1_000)
+            await asyncio.wait({lookup}, timeout=DHT_REFRESH_WAIT_MS / 1_000)

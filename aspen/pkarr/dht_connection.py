@@ -34,6 +34,19 @@ _DHT_JOIN_ATTEMPTS: Final = 3
 
 UNREACHABLE_HINT: Final = "check that the firewall lets IPv4 UDP out, and that the bootstrap nodes are up"
 
+# The pause between two attempts to connect to the DHT.
+DHT_JOIN_PAUSE_MS: Final = 500
+
+# While the DHT is unreachable, the pause is longer by this time, unless a lookup is waiting.
+DHT_REJOIN_MS: Final = 10_000
+
+# The connection is checked if no lookup has confirmed it during a period of this length.
+DHT_CHECK_MS: Final = 30_000
+
+# The host names of the bootstrap nodes are resolved again after the first time, or the second if one failed.
+DHT_BOOTSTRAP_MS: Final = 600_000
+DHT_BOOTSTRAP_RETRY_MS: Final = 10_000
+
 
 class DhtState(Enum):
     JOINING = auto()
@@ -97,9 +110,9 @@ class DhtConnection:
                 log_internal_error(log, "dht_join_crashed")
             self._is_attempting = False
             self._attempt_wanted.clear()
-            await asyncio.sleep(limits.DHT_JOIN_PAUSE_MS / 1_000)
+            await asyncio.sleep(DHT_JOIN_PAUSE_MS / 1_000)
             if self.state is DhtState.UNREACHABLE:
-                await wait_at_most(self._attempt_wanted.wait(), limits.DHT_REJOIN_MS)
+                await wait_at_most(self._attempt_wanted.wait(), DHT_REJOIN_MS)
             elif self.state is DhtState.CONNECTED:
                 await self._wait_for_doubt()
 
@@ -108,7 +121,7 @@ class DhtConnection:
         self._is_confirmed = True
         while self._is_confirmed and not self._attempt_wanted.is_set():
             self._is_confirmed = False
-            await wait_at_most(self._attempt_wanted.wait(), limits.DHT_CHECK_MS)
+            await wait_at_most(self._attempt_wanted.wait(), DHT_CHECK_MS)
 
     async def _attempt(self) -> None:
         """Join the DHT, or check the connection. Waiters go on as soon as enough nodes have responded."""
@@ -172,7 +185,7 @@ class DhtConnection:
 
     async def _resolve_all(self) -> None:
         are_resolved = await asyncio.gather(*map(self._resolve, self._bootstrap))
-        ttl_ms = limits.DHT_BOOTSTRAP_MS if all(are_resolved) else limits.DHT_BOOTSTRAP_RETRY_MS
+        ttl_ms = DHT_BOOTSTRAP_MS if all(are_resolved) else DHT_BOOTSTRAP_RETRY_MS
         self._resolve_at_s = asyncio.get_running_loop().time() + ttl_ms / 1_000
 
     async def _resolve(self, name: Address) -> bool:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -30,6 +30,10 @@ from aspen.pkarr.dht_connection import DhtState
 from aspen.state.packets.overdue import fresh_for_ms
 
 log = structlog.get_logger("aspen.pkarr.network")
+
+# A negative result is cached for this long.
+DHT_NEGATIVE_MS: Final = 30_000
+
 
 DhtItem = SignedPacket | InvalidItem | None
 """The newest item that the DHT has for a key, if any."""
@@ -156,7 +160,7 @@ class DhtNetwork:
     def remember(self, public_key: bytes, item: DhtItem) -> None:
         """Cache the DHT's item for a key, or the absence of one."""
         answers = None
-        cache_ms = limits.DHT_NEGATIVE_MS
+        cache_ms = DHT_NEGATIVE_MS
         if isinstance(item, SignedPacket):
             answers = build_answer_block(item.message, item.z32.encode())
             cache_ms = fresh_for_ms(item.message)

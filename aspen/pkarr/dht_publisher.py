@@ -57,6 +57,16 @@ _DHT_PUBLISH_CATCH_UP_MS: Final = 250
 
 _NOT_STORED: Final = DhtPutResult(node_count=0, newer=None, refusals=())
 
+# A failed publication is queued again after this delay, which doubles up to `DHT_RETRY_MAX_MS`.
+DHT_RETRY_MIN_MS: Final = 2_000
+
+# The last part of the time that a PUT waits for its report is reserved for storing the packet on the DHT
+# nodes found so far.
+DHT_REPORT_STORE_MS: Final = 400
+
+# A round skips packets that this node has published within this time.
+DHT_REPUBLISH_SKIP_MS: Final = 300_000
+
 
 class Lane(Enum):
     AWAITED = auto()
@@ -171,7 +181,7 @@ class DhtPublisher:
         """Queue a packet for the leader's round. The caller is responsible for limiting that lane's size."""
         last = self._last_started.get(packet.public_key)
         if last is not None and last.packet == packet:
-            is_recent = _now_s() - last.started_s < limits.DHT_REPUBLISH_SKIP_MS / 1_000
+            is_recent = _now_s() - last.started_s < DHT_REPUBLISH_SKIP_MS / 1_000
             if not last.has_ended or (is_recent and last.result.node_count):
                 return last
         return self._enqueue(packet, Lane.ROUND)
@@ -192,7 +202,7 @@ class DhtPublisher:
             # Another PUT has superseded this packet.
             return DhtPutResult(node_count=0, newer=publication.packet, refusals=(), is_outdated=True)
         # Shortly before the deadline, store the packet on the nodes that the lookup has found so far.
-        store_s = min(limits.DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
+        store_s = min(DHT_REPORT_STORE_MS / 1_000, wait_s / 2)
         await _wait_for_event(publication.has_result, wait_s - store_s)
         if publication.put is not None:
             publication.put.store_at_closest()
@@ -306,7 +316,7 @@ class DhtPublisher:
 
     async def _retry(self, publication: Publication) -> None:
         """Queue a failed publication again after a delay, unless another has taken its place by then."""
-        delay_ms = limits.DHT_RETRY_MIN_MS << (publication.failed_attempts - 1)
+        delay_ms = DHT_RETRY_MIN_MS << (publication.failed_attempts - 1)
         await asyncio.sleep(min(delay_ms, limits.DHT_RETRY_MAX_MS) / 1_000)
         key = publication.packet.public_key
         if key in self._queued or self._last_started.get(key, publication) is not publication:

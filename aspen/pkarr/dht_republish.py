@@ -32,8 +32,15 @@ from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.pkarr.republish")
 
+# At this interval, the leader starts a *round*, in which it republishes the stored packets.
+DHT_REPUBLISH_MS: Final = limits.DHT_ITEM_LIFE_MS // 2
+
+# A packet whose turn is this late is about to expire, and is limited only by `dht_publish_per_sec`.
+DHT_REPUBLISH_URGENT_MS: Final = 2_700_000
+
+
 # A round that takes longer than this is logged.
-_DHT_REPUBLISH_SLOW_MS: Final = limits.DHT_REPUBLISH_MS + 300_000
+_DHT_REPUBLISH_SLOW_MS: Final = DHT_REPUBLISH_MS + 300_000
 # A late round goes at this multiple of its usual rate, and at least at the pace of this many packets a round.
 _DHT_REPUBLISH_CATCH_UP: Final = 2
 _DHT_REPUBLISH_MIN_PACE: Final = 360
@@ -76,7 +83,7 @@ _SAVED_ROUND: Final = Setting("dht/republish", json_codec(Round))
 
 def _offset_ms(public_key: bytes) -> int:
     """Return the time from the origin of a round until a key is due."""
-    return (int.from_bytes(public_key[:_PREFIX_BYTES]) * limits.DHT_REPUBLISH_MS) >> (8 * _PREFIX_BYTES)
+    return (int.from_bytes(public_key[:_PREFIX_BYTES]) * DHT_REPUBLISH_MS) >> (8 * _PREFIX_BYTES)
 
 
 class DhtRepublish:
@@ -116,7 +123,7 @@ class DhtRepublish:
         configured rate, the duration of the last round, and the age of the current round.
         """
         count = self._packets.count()
-        durations_ms = [limits.DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
+        durations_ms = [DHT_REPUBLISH_MS, 1_000 * count // self._publisher.per_s]
         if count and (saved := _SAVED_ROUND.get(self._settings)) is not None:
             durations_ms += [saved.last_took_ms, now_ms - saved.began_ms]
         return max(durations_ms) / 1_000
@@ -142,7 +149,7 @@ class DhtRepublish:
             self._limit_lag(now_ms)
             has_read_all = await self._queue_due(now_ms)
             # The round lasts its whole hour, or a key that arrives after the last one would miss its turn.
-            if has_read_all and not self._pending and now_ms >= self._origin_ms + limits.DHT_REPUBLISH_MS:
+            if has_read_all and not self._pending and now_ms >= self._origin_ms + DHT_REPUBLISH_MS:
                 self._begin_next_round(now_ms)
         await self._save_round(led_for_ms)
         return False
@@ -160,7 +167,7 @@ class DhtRepublish:
         elif saved.after is None:
             self._origin_ms = saved.began_ms
         else:
-            self._origin_ms = saved.began_ms - limits.DHT_REPUBLISH_MS
+            self._origin_ms = saved.began_ms - DHT_REPUBLISH_MS
         self._began_ms = saved.began_ms
         self._last_took_ms = saved.last_took_ms
         self._worked_ms = 0
@@ -178,18 +185,18 @@ class DhtRepublish:
         self._last_took_ms = self._worked_ms
         self._worked_ms = 0
         self._began_ms = now_ms
-        self._origin_ms += limits.DHT_REPUBLISH_MS
+        self._origin_ms += DHT_REPUBLISH_MS
         self._position = self._last_read_key = _BEFORE_FIRST_KEY
 
     def _limit_lag(self, now_ms: int) -> None:
         """Move the schedule if the clock has gone back, or if more than one pass over all keys is urgent."""
         latest_ms = now_ms - _offset_ms(self._last_read_key)
-        earliest_ms = latest_ms - limits.DHT_REPUBLISH_MS - limits.DHT_REPUBLISH_URGENT_MS
+        earliest_ms = latest_ms - DHT_REPUBLISH_MS - DHT_REPUBLISH_URGENT_MS
         self._origin_ms = min(max(self._origin_ms, earliest_ms), latest_ms)
 
     def _add_allowance(self, elapsed_ms: int) -> None:
         per_round = max(_DHT_REPUBLISH_CATCH_UP * self._packets.count(), _DHT_REPUBLISH_MIN_PACE)
-        per_ms = per_round / limits.DHT_REPUBLISH_MS
+        per_ms = per_round / DHT_REPUBLISH_MS
         most = 1 + per_ms * _QUEUED_RUNS * self.interval_ms
         self._allowance = min(self._allowance + per_ms * elapsed_ms, most)
 
@@ -207,7 +214,7 @@ class DhtRepublish:
         while page := self._packets.records(self._last_read_key, _DHT_REPUBLISH_PAGE):
             for record in page:
                 lag_ms = now_ms - self._origin_ms - _offset_ms(record.public_key)
-                may_start = self._allowance >= 1 or lag_ms >= limits.DHT_REPUBLISH_URGENT_MS
+                may_start = self._allowance >= 1 or lag_ms >= DHT_REPUBLISH_URGENT_MS
                 if lag_ms < 0 or not may_start or not self._has_room():
                     return False
                 self._last_read_key = record.public_key

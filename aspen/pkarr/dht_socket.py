@@ -35,6 +35,10 @@ _DHT_RECEIVE_BUFFER_BYTES: Final = 2 * 1_048_576
 
 _TRANSACTION_BYTES: Final = 4
 
+# After finding its first packet, a lookup continues for this long in case another node has a newer one.
+DHT_SETTLE_MS: Final = 500
+
+
 Reply = krpc.DhtResponse | krpc.DhtError | None
 """The outcome of a query. None means that the node didn't respond in time."""
 
@@ -182,7 +186,7 @@ class Search:
             if now_s >= hurry_s and lookup.has_converged:
                 break
             if can_end_early():
-                deadline_s = min(deadline_s, now_s + limits.DHT_SETTLE_MS / 1_000)
+                deadline_s = min(deadline_s, now_s + DHT_SETTLE_MS / 1_000)
             self._send_queries(now_s)
             self._wakeup.clear()
             timer = self._loop.call_later(limits.DHT_TICK_MS / 1_000, self._wakeup.set)

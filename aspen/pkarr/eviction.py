@@ -66,6 +66,16 @@ _PKARR_EVICTION_STEP_DIVISOR: Final = 100
 # Evictions are logged at most once per this interval.
 _PKARR_EVICTION_LOG_MS: Final = 60_000
 
+# The leader checks the size of the store at this interval while the store is near its limits.
+_PKARR_CAPACITY_NEAR_MS: Final = 50
+
+# An eviction scan reads this many keys per transaction from the list of evictable keys.
+PKARR_EVICTION_PAGE: Final = 512
+
+# After a scan, the leader waits for this multiple of the scan's duration.
+PKARR_EVICTION_IDLE_FACTOR: Final = 1
+
+
 _FLOAT_BYTES: Final = 4
 _TAG_COUNT: Final[int] = 256**TAG_BYTES
 """The number of possible tags. A tag is a short hash of a network or an address (see `relay/capacity.py`)."""
@@ -175,7 +185,7 @@ class PacketEviction:
         self._led_for_ms = 0
         self._next_scan_s = 0.0
         self._next_log_s = 0.0
-        self.interval_ms = limits.PKARR_CAPACITY_NEAR_MS
+        self.interval_ms = _PKARR_CAPACITY_NEAR_MS
         self.evicted = 0
         """The number of packets and tombstones that this node has evicted as the leader."""
 
@@ -193,9 +203,7 @@ class PacketEviction:
         self._led_for_ms = led_for_ms
         usage = self._packets.usage()
         is_far_from_limits = self._capacity.is_far_from_limits(usage)
-        self.interval_ms = (
-            limits.PKARR_CAPACITY_FAR_MS if is_far_from_limits else limits.PKARR_CAPACITY_NEAR_MS
-        )
+        self.interval_ms = limits.PKARR_CAPACITY_FAR_MS if is_far_from_limits else _PKARR_CAPACITY_NEAR_MS
         fits = usage.disk_bytes <= self._capacity.max_bytes
         if self._steady_count is None or fits or self._capacity.is_oversized(usage):
             self._steady_count = usage.packets
@@ -216,7 +224,7 @@ class PacketEviction:
         # Pause in proportion to the duration of this scan, unless more packets must be evicted right away.
         if excess <= _PKARR_EVICTED_PER_SCAN or not victims:
             now_s = time.monotonic()
-            self._next_scan_s = now_s + (now_s - started_s) * limits.PKARR_EVICTION_IDLE_FACTOR
+            self._next_scan_s = now_s + (now_s - started_s) * PKARR_EVICTION_IDLE_FACTOR
         await self._evict(victims, live_bytes)
         return False
 
@@ -258,7 +266,7 @@ class PacketEviction:
         # Pick a random row from each stride, so that an attacker can't predict which keys will be measured.
         next_sampled_row = secrets.randbelow(stride)
         # Batches of one page let the event loop run after each page.
-        async for (page,) in Pace().batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
+        async for (page,) in Pace().batches(self._admissions.pages(PKARR_EVICTION_PAGE), 1):
             while is_sampling and next_sampled_row < rows + len(page):
                 row = page[next_sampled_row - rows]
                 public_key = row[PKARR_SOURCE_BYTES:]
@@ -280,10 +288,10 @@ class PacketEviction:
         pace = Pace()
         newcomers = survivors // limits.PKARR_NEWCOMER_DIVISOR
         ranking = Ranking(rows, newcomers, max_victims, self._allowed_keys())
-        async for (page,) in pace.batches(self._admissions.pages(limits.PKARR_EVICTION_PAGE), 1):
+        async for (page,) in pace.batches(self._admissions.pages(PKARR_EVICTION_PAGE), 1):
             ranking.add(page)
         victims: list[bytes] = []
-        async for keys in pace.batches(ranking.drain(), limits.PKARR_EVICTION_PAGE):
+        async for keys in pace.batches(ranking.drain(), PKARR_EVICTION_PAGE):
             victims += keys
         return victims[::-1]
 

@@ -17,20 +17,13 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Final
 
 import blake3
 import lmdb
 import structlog
 
-from aspen.base.limits import (
-    HASH_BATCH_BYTES,
-    HASH_BATCH_PAIRS,
-    HASH_BATCH_SLEEP_MS,
-    HASH_CHECKS_KEPT,
-    RAFT_MEMBERS,
-    STORE_SCAN_SLEEP_MS,
-)
+from aspen.base.limits import HASH_CHECKS_KEPT, RAFT_MEMBERS, STORE_SCAN_SLEEP_MS
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.commands import CheckpointReport
 from aspen.state.store.environment import STATE_TABLES, Store, Txn
@@ -38,6 +31,12 @@ from aspen.state.store.integrity import Version
 from aspen.state.store.logical import LogicalState, Pair
 
 log = structlog.get_logger("aspen.state")
+
+# The state is hashed in batches of at most this many bytes and key-value pairs. After each batch, the hashing
+# thread sleeps for HASH_BATCH_SLEEP_MS to let the event loop run.
+_HASH_BATCH_BYTES: Final = 1_048_576
+HASH_BATCH_PAIRS: Final = 512
+HASH_BATCH_SLEEP_MS: Final = 0.5
 
 
 class StateHashChecks:
@@ -161,7 +160,7 @@ def _batches(pairs: Iterable[Pair | None]) -> Iterator[list[bytes]]:
         # Without length prefixes, a byte could move from a key to its value without changing the hash.
         batch.append(_length_prefixed(key) + _length_prefixed(value))
         size += len(value)
-        if len(batch) >= HASH_BATCH_PAIRS or size >= HASH_BATCH_BYTES:
+        if len(batch) >= HASH_BATCH_PAIRS or size >= _HASH_BATCH_BYTES:
             yield batch
             batch = []
             size = 0

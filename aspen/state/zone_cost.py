@@ -10,8 +10,9 @@ it, even a member whose version has a different limit.
 from __future__ import annotations
 
 from itertools import accumulate
+from typing import Final
 
-from aspen.base.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES, ZONE_REWRITTEN_BYTES
+from aspen.base.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_EDIT_CHANGES
 from aspen.errors import CommandTooLarge
 from aspen.state.commands import Command
 from aspen.state.store.environment import TableStore
@@ -19,6 +20,9 @@ from aspen.state.zones import commands as zones
 from aspen.state.zones.change import Wrapper, unwrap
 from aspen.state.zones.content import stored_sizes
 from aspen.state.zones.tables import StageInfo, ZoneInfo, ZoneTables
+
+# Maximum total size of the stored records of all names that one command changes.
+ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
 
 
 def check_diff_size(records: int) -> None:

@@ -20,7 +20,6 @@ from itertools import combinations
 from typing import Any, Final
 
 from aspen.base.addresses import describe_overlap, unmapped_ip
-from aspen.base.limits import DNS_BIND_MS
 from aspen.base.linux import IP_PKTINFO
 from aspen.config.forwarding import is_on_this_machine
 from aspen.config.values import is_loopback
@@ -29,6 +28,11 @@ from aspen.identity import Address, format_address
 
 # The kernel buffer size requested for each UDP socket.
 _DNS_UDP_BUFFER_BYTES: Final = 4 * 1_048_576
+
+# If the previous node process was killed, its workers may still hold the port. A starting node waits this
+# long for them to exit. That can take about a second if a worker was killed in the middle of its startup.
+DNS_BIND_MS: Final = 2_000
+
 
 Ancillary = list[tuple[int, int, bytes]]
 """Control messages as `socket.sendmsg` takes them: level, type and data."""

@@ -38,7 +38,7 @@ class Leader:
 
 @pytest.fixture
 async def leader(monkeypatch):
-    monkeypatch.setattr(limits, "WORK_PATIENCE_MS", 5)
+    monkeypatch.setattr("aspen.base.backlog.WORK_PATIENCE_MS", 5)
     monkeypatch.setattr(limits, "WORK_RETRY_MS", 5)
     leader = Leader()
     yield leader

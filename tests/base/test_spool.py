@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from aspen.base.spool import Spool
+from tests.support.real_node import set_limit
 from tests.support.waiting import eventually
 
 MESSAGES = [bytes([number]) * 100 for number in range(10)]
@@ -14,7 +15,7 @@ MESSAGES = [bytes([number]) * 100 for number in range(10)]
 @pytest.fixture(params=[False, True], ids=["on the loop", "in a thread"])
 async def open_spool(request, tmp_path, monkeypatch):
     for name, value in {"DELAY_MS": 1, "FILE_BYTES": 200, "BYTES": 1_400, "RESERVE_BYTES": 0}.items():
-        monkeypatch.setattr(f"aspen.base.limits.SPOOL_{name}", value)
+        set_limit(monkeypatch, f"SPOOL_{name}", value)
 
     def open_spool(messages):
         source = Mock()

@@ -7,8 +7,7 @@ import time
 
 import pytest
 
-from aspen.base.limits import PACE_SAVED_MS
-from aspen.base.tasks import OtherWork, SleepWhileBusy
+from aspen.base.tasks import PACE_SAVED_MS, OtherWork, SleepWhileBusy
 
 pytestmark = pytest.mark.both_loops
 

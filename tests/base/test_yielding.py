@@ -5,13 +5,8 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from aspen.base.limits import (
-    PACE_MAX_SLEEP_MS,
-    PACE_SLICE_MS,
-    ZONE_CHECK_NAMES,
-    ZONE_EXPORT_LINES,
-    ZONE_FILE_BATCH_BYTES,
-)
+from aspen.base.limits import ZONE_CHECK_NAMES, ZONE_EXPORT_LINES, ZONE_FILE_BATCH_BYTES
+from aspen.base.tasks import PACE_MAX_SLEEP_MS, PACE_SLICE_MS
 from aspen.http.server.sse import EventStream, encode_event
 from tests.support.http.node_helpers import set_keys
 from tests.support.waiting import eventually

@@ -170,7 +170,7 @@ def test_endpoint_id_is_never_truncated(columns, monkeypatch, at_terminal, fake_
     [(["in_sync", "in_sync"], 0), (["in_sync", "differs", "down"], 1), (["in_sync", "down"], 4)],
 )
 def test_check_reports_diverged_members(states, exit_code, fake_node, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.HASH_CHECK_PROGRESS_MS", 50)
+    monkeypatch.setattr("aspen.cli.cluster.commands.HASH_CHECK_PROGRESS_MS", 50)
     monkeypatch.setattr("aspen.base.limits.HASH_CHECK_UNREACHABLE_TIMEOUT_MS", OUTLASTS_STALL_MS)
     members = [{"node_id": n, "state": each, "reached": each != "down"} for n, each in enumerate(states, 1)]
     for member in members:

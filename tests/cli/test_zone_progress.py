@@ -72,7 +72,7 @@ async def test_a_received_transfer_gives_the_total(node, tmp_path):
     [("import", "records stored"), ("secure", "records signed"), ("export", "lines exported")],
 )
 async def test_commands_draw_only_on_a_terminal(node, tmp_path, monkeypatch, command, label, is_terminal):
-    monkeypatch.setattr("aspen.base.limits.CLIENT_PROGRESS_DELAY_MS", 0)
+    monkeypatch.setattr("aspen.cli.zone.progress.CLIENT_PROGRESS_DELAY_MS", 0)
     monkeypatch.setenv("TERM", "xterm")
     screen = io.StringIO()
     screen.isatty = lambda: is_terminal

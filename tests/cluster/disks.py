@@ -47,10 +47,10 @@ class Disks:
 @pytest.fixture
 def disks(monkeypatch, nodes):
     """Inject disk faults. Depending on `nodes` ensures that the disks are healed before the nodes stop."""
-    monkeypatch.setattr("aspen.base.limits.DISK_STALL_MIN_MS", 0)
-    monkeypatch.setattr("aspen.base.limits.DISK_PROBE_MS", 50)
-    monkeypatch.setattr("aspen.base.limits.WRITER_TICK_MS", 50)
-    monkeypatch.setattr("aspen.base.limits.RAFT_DISK_FULL_RETRY_MS", 20)
+    monkeypatch.setattr("aspen.raft.shell.disk_faults.DISK_STALL_MIN_MS", 0)
+    monkeypatch.setattr("aspen.raft.shell.writer.DISK_PROBE_MS", 50)
+    monkeypatch.setattr("aspen.raft.shell.writer.WRITER_TICK_MS", 50)
+    monkeypatch.setattr("aspen.raft.shell.writer.RAFT_DISK_FULL_RETRY_MS", 20)
     injector = Disks(monkeypatch)
     yield injector
     injector.heal()

@@ -40,11 +40,11 @@ ZONE = f"$TTL 300\n@ SOA ns admin 1 3600 600 604800 300\n@ NS ns\nns A 192.0.2.5
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.HASH_RECHECK_MS", 50)
+    monkeypatch.setattr("aspen.cluster.divergence.HASH_RECHECK_MS", 50)
     monkeypatch.setattr("aspen.base.limits.HASH_CHECK_IDLE_FACTOR", 1)
     monkeypatch.setattr("aspen.cluster.divergence.PeriodicHashCheck.interval_ms", 20)
-    monkeypatch.setattr("aspen.base.limits.REPAIR_ROUND_MS", 50)
-    monkeypatch.setattr("aspen.base.limits.REPAIR_RETRY_MS", 50)
+    monkeypatch.setattr("aspen.node.repair.REPAIR_ROUND_MS", 50)
+    monkeypatch.setattr("aspen.node.repair.REPAIR_RETRY_MS", 50)
 
 
 @pytest.fixture
@@ -515,7 +515,7 @@ async def test_accepting_ends_a_bug_in_the_check_that_hits_all_members(
 
 
 async def test_a_copy_made_during_a_dispute_is_no_witness(nodes, may_repair, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.RAFT_COMPACT_ENTRIES", 2)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_COMPACT_ENTRIES", 2)
     one, two = await start_cluster(nodes, 2)
     may_repair.set()
     damage(one)

@@ -4,9 +4,8 @@ import random
 
 import pytest
 
-from aspen.base.limits import LAG_EVIDENCE_MS
 from aspen.cluster.currency import Observations, assess
-from aspen.cluster.lag import LagDetector, Report
+from aspen.cluster.lag import LAG_EVIDENCE_MS, LagDetector, Report
 
 AHEAD = Report(applied_index=20, majority_age_ms=0, slowest_write_ms=0, answers_dns=True)
 LEADERLESS = AHEAD._replace(majority_age_ms=LAG_EVIDENCE_MS)

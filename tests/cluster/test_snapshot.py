@@ -11,8 +11,8 @@ from functools import partial
 
 import pytest
 
-from aspen.base.limits import RAFT_INFLIGHT_BYTES
 from aspen.identity import Identity
+from aspen.raft.core.state import RAFT_INFLIGHT_BYTES
 from aspen.raft.shell import writer
 from aspen.raft.shell.snapshots import SnapshotReceiver
 from tests.support.e2e.clients import sign, texts

@@ -13,8 +13,8 @@ import dns.rrset
 import msgspec
 import pytest
 
-from aspen.base.limits import DNSSEC_ONLINE_STEP_S
 from aspen.base.z32 import encode_key
+from aspen.dns.dnssec.online import DNSSEC_ONLINE_STEP_S
 from aspen.dns.dnssec.rollover import KeyRing, ZoneKeys, with_rollover
 from aspen.dns.text.presentation import format_rdata
 from aspen.dns.wire.name import name_from_text

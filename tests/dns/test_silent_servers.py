@@ -39,7 +39,7 @@ async def test_server_regains_its_place_by_responding(servers):
 
 
 async def test_silence_expires(servers, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.DNS_SILENT_SERVER_MS", 0)
+    monkeypatch.setattr("aspen.dns.silence.DNS_SILENT_SERVER_MS", 0)
     first, _second = servers
     await look_up("udp", *servers)
     first.is_silent = False

@@ -142,7 +142,7 @@ GET /v1/kv/a?revision=11 → 409 {"error":"future_revision"…
 
 
 async def test_conditions_transactions_and_counters(empty_node, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.KV_MIN_REVISION_MS", 20)
+    monkeypatch.setattr("aspen.kv.freshness.KV_MIN_REVISION_MS", 20)
     await check_transcript(empty_node, CONDITIONS)
 
 
@@ -333,7 +333,7 @@ async def test_compacted_cursor_gets_410(empty_node, monkeypatch):
 @pytest.mark.parametrize("consistency", ["consistent", "stale"])
 async def test_client_recovers_from_a_revision_of_another_history(empty_node, monkeypatch, consistency):
     """This happens after a request to a node that was started from a restored backup by mistake."""
-    monkeypatch.setattr("aspen.base.limits.KV_MIN_REVISION_MS", 20)
+    monkeypatch.setattr("aspen.kv.freshness.KV_MIN_REVISION_MS", 20)
     await set_keys(empty_node, a=b"1")
     async with Client([empty_node.url], monotonic=True) as long_lived:
         long_lived.revision = ROLLBACK_GAP + 1  # As if received from that node.

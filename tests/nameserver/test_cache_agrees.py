@@ -20,7 +20,7 @@ pytestmark = pytest.mark.thorough
 
 @pytest.fixture(autouse=True)
 def _index_variants_early(monkeypatch):
-    monkeypatch.setattr(limits, "DNS_INDEX_LOOKUPS_PER_RECORD", 1)
+    monkeypatch.setattr("aspen.state.zones.variant_index.DNS_INDEX_LOOKUPS_PER_RECORD", 1)
 
 
 @pytest.mark.parametrize("seed", seeds(5, nightly=40))

@@ -9,9 +9,10 @@ from contextlib import closing
 
 import pytest
 
-from aspen.base.limits import DNS_CHANGE_RING_SIZE, DNS_ZONE_LOOKUPS
+from aspen.base.limits import DNS_CHANGE_RING_SIZE
 from aspen.base.z32 import encode_key
 from aspen.dns.cache.replies import DNS_CACHE_ENTRY_BYTES
+from aspen.dns.cache.responder import DNS_ZONE_LOOKUPS
 from aspen.dns.wire.message import FLAG_TC, A, Rcode
 from aspen.nameserver.udp_answers import WorkerMetric
 from aspen.state.store.status_page import StatusPage

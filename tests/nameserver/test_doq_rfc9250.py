@@ -17,6 +17,7 @@ from tests.support.dns.dns_servers import KEY_NAME, Served, long_texts, query_fo
 from tests.support.dns.doq_peers import QUERY, Doq
 from tests.support.dns.encrypted import SECONDS, V4_AND_V6, ca_file
 from tests.support.dns.loopback import framed
+from tests.support.real_node import set_limit
 from tests.support.tiers import seeded
 from tests.support.waiting import eventually
 
@@ -141,8 +142,8 @@ async def is_open_after(seconds, turn_clock, doq, client):
 
 
 async def test_5_5_1_idle_connection_is_closed(turn_clock, start, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.DOQ_IDLE_MS", 600_000)
-    monkeypatch.setattr("aspen.base.limits.DOQ_QUERY_IDLE_MS", 60_000_000)
+    monkeypatch.setattr("aspen.nameserver.doq.DOQ_IDLE_MS", 600_000)
+    monkeypatch.setattr("aspen.nameserver.doq.DOQ_QUERY_IDLE_MS", 60_000_000)
     doq = start()
     async with doq.client() as client:
         assert (await client.ask(0)).answer
@@ -157,7 +158,7 @@ async def test_single_octets_and_pings_do_not_extend_timeouts(
     turn_clock, start, monkeypatch, limit, octets, code
 ):
     for name in ("DOQ_IDLE_MS", "DOQ_QUERY_IDLE_MS", limit):
-        monkeypatch.setattr(f"aspen.base.limits.{name}", 3_000_000 if name == limit else 30_000_000)
+        set_limit(monkeypatch, name, 3_000_000 if name == limit else 30_000_000)
     doq = start()
     async with doq.client() as client:
         for at, (seconds, is_open) in enumerate([(1_450, True), (1_450, True), (101, False)]):
@@ -243,7 +244,7 @@ async def test_garbage_is_ignored(start):
 
 
 async def test_8_1_2_address_validation_under_load(start, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.DOQ_RETRY_ABOVE", 0)
+    monkeypatch.setattr("aspen.nameserver.doq.DOQ_RETRY_ABOVE", 0)
     async with start().client() as client:
         assert (await client.ask(0)).answer
         assert client.got_retry
@@ -252,7 +253,7 @@ async def test_8_1_2_address_validation_under_load(start, monkeypatch):
 @pytest.mark.parametrize("is_crowded", [False, True])
 async def test_rfc9000_8_1_3_foreign_token_is_ignored(start, monkeypatch, is_crowded):
     if is_crowded:
-        monkeypatch.setattr("aspen.base.limits.DOQ_RETRY_ABOVE", 0)
+        monkeypatch.setattr("aspen.nameserver.doq.DOQ_RETRY_ABOVE", 0)
     async with asyncio.timeout(SECONDS), start().client(token=b"of another server" * 4) as client:
         assert (await client.ask(0)).answer
         assert client.got_retry == is_crowded

@@ -78,8 +78,8 @@ async def dropped_of(node, query, hosts):
 
 
 async def test_forwarding_is_rate_limited(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.DNS_FORWARDED_PER_S", 0.001)
-    monkeypatch.setattr("aspen.base.limits.DNS_FORWARDED", 10)
+    monkeypatch.setattr("aspen.nameserver.forwarded_queries.DNS_FORWARDED_PER_S", 0.001)
+    monkeypatch.setattr("aspen.nameserver.forwarded_queries.DNS_FORWARDED", 10)
     async with real_node(tmp_path) as node:
         assert (await exchange(node.dns_address[1], UPDATE.to_wire())).rcode() == NOTAUTH
         assert await dropped_of(node, NOTIFY, [1] * 16) == 7
@@ -87,7 +87,7 @@ async def test_forwarding_is_rate_limited(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("workers", [0, 1])
 async def test_queue_overflow_is_dropped_and_counted(tmp_path, monkeypatch, workers):
-    monkeypatch.setattr("aspen.base.limits.DNS_FORWARDED", 4)
+    monkeypatch.setattr("aspen.nameserver.forwarded_queries.DNS_FORWARDED", 4)
     async with real_node(tmp_path, dns={"workers": workers}) as node:
         await node.proposer.propose(creation("zone.example.", "", consistency="consistent"))
         node.proposer.barrier = lambda _: asyncio.Event().wait()

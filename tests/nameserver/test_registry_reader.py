@@ -6,6 +6,7 @@ import pytest
 
 from aspen.base import limits
 from aspen.base.limits import format
+from aspen.nameserver import registry_reader
 from aspen.nameserver.registry_reader import RegistryReader
 from aspen.state.kv.commands import KvDelete, KvSet
 from aspen.state.kv.reader import LmdbKvSource
@@ -76,7 +77,7 @@ async def test_change_soon_after_a_read_is_not_forgotten(site, reader):
 
 @pytest.mark.source
 @pytest.mark.parametrize(
-    ("module", "limit"), [(format, "KV_HISTORY_EVENTS"), (limits, "SERVICE_HISTORY_CHANGES")]
+    ("module", "limit"), [(format, "KV_HISTORY_EVENTS"), (registry_reader, "SERVICE_HISTORY_CHANGES")]
 )
 async def test_change_is_noticed_without_its_history(site, reader, monkeypatch, module, limit):
     monkeypatch.setattr(module, limit, 3)

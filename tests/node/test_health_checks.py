@@ -10,6 +10,7 @@ import pytest
 
 from aspen.base import limits
 from aspen.errors import StorageError, StorageFull
+from aspen.nameserver.udp import DNS_WORKER_STUCK_MS
 from aspen.node.dns import DNS_WORKER_DEGRADED_MS
 from tests.node.fake_health import verdict
 from tests.support.real_node import real_node, url_of
@@ -34,7 +35,7 @@ CASES = {
         ({"at_ms": 1_000_000}, WELL),
         ({"started": False}, "degraded: this node may miss DNS queries: the UDP workers are starting"),
         ({"pulses": SECOND_STANDS, "at_ms": 11_000}, f"degraded: {SILENT}1 (of 2)"),
-        ({"pulses": SECOND_STANDS, "at_ms": 11_001 + limits.DNS_WORKER_STUCK_MS}, f"unhealthy: {SILENT}*"),
+        ({"pulses": SECOND_STANDS, "at_ms": 11_001 + DNS_WORKER_STUCK_MS}, f"unhealthy: {SILENT}*"),
         ({"pulses": [*SECOND_STANDS, ([12, 8], 0, 12_000)], "at_ms": 12_000}, WELL),
         ({"pulses": RESTARTED, "at_ms": 2_000}, "degraded: * restarted 1 s ago"),
         ({"pulses": [*RESTARTED, ([3], 1, SHOWN_MS)], "at_ms": SHOWN_MS}, WELL),

@@ -5,7 +5,6 @@ import sys
 
 import pytest
 
-from aspen.base import limits
 from aspen.config import IrohConfig
 from aspen.node import Node
 from tests.support import REPOSITORY
@@ -27,7 +26,7 @@ TOKEN = "5b1d0c7e9a3f4862" * 2
 @pytest.fixture
 def start(nodes, fast_replacement, monkeypatch):  # noqa: F811
     """Return a function that starts a pod, by default on its original volume."""
-    monkeypatch.setattr(limits, "BOOTSTRAP_SETTLE_MS", 300)
+    monkeypatch.setattr("aspen.peers.discovery.core.bootstrap.BOOTSTRAP_SETTLE_MS", 300)
     ports = [free_port() for _ in range(3)]
     iroh = IrohConfig(enable_mdns=False, bootstrap_nodes=[f"{HOST}:{port}" for port in ports])
 
@@ -62,7 +61,9 @@ async def may_stop(node: Node, wait_s: int = 0) -> bool:
 
 
 async def test_quorum_is_protected_until_the_empty_pod_votes(start, monkeypatch):
-    monkeypatch.setattr(limits, "REPLACE_ANNOUNCE_MS", 10**9)  # This postpones the replacement.
+    monkeypatch.setattr(
+        "aspen.cluster.replacement.REPLACE_ANNOUNCE_MS", 10**9
+    )  # This postpones the replacement.
     lost, second, third = await asyncio.gather(*(start(pod, replace_after_secs=4) for pod in range(3)))
     await wait_until_ready(lost, second, third)
     assert await may_stop(third, wait_s=60)
@@ -76,7 +77,7 @@ async def test_quorum_is_protected_until_the_empty_pod_votes(start, monkeypatch)
     assert [await is_ready(pod) for pod in (empty, second, third)] == [False, True, True]
     assert [await may_stop(pod) for pod in (empty, third)] == [True, False]
 
-    monkeypatch.setattr(limits, "REPLACE_ANNOUNCE_MS", 500)
+    monkeypatch.setattr("aspen.cluster.replacement.REPLACE_ANNOUNCE_MS", 500)
     assert await may_stop(third, wait_s=60)
     await third.shutdown()
     await wait_until_ready(empty)

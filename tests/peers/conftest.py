@@ -12,7 +12,7 @@ from tests.support.net.peers import Peer, RawQuicClient, no_such_host, nowhere, 
 def start_peer(stack, monkeypatch):  # noqa: F811
     """Return a function that starts a test peer, with timeouts long enough never to fire during a test."""
     monkeypatch.setattr("aspen.base.limits.NET_DIAL_MS", 120_000)
-    monkeypatch.setattr("aspen.base.limits.NET_HANDSHAKE_MS", 120_000)
+    monkeypatch.setattr("aspen.peers.connection.NET_HANDSHAKE_MS", 120_000)
 
     def start(node_id: int, *, host: str = "127.0.0.1", port: int = 0, **settings):
         return stack.enter_async_context(Peer(node_id, **settings).at(host, port))

@@ -42,7 +42,7 @@ async def test_clone_exits_and_the_original_keeps_running(nodes):
 
 
 async def test_a_member_that_died_may_return_at_another_address(nodes, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NET_DUPLICATE_WAIT_MS", 700)
+    monkeypatch.setattr("aspen.peers.duplicates.NET_DUPLICATE_WAIT_MS", 700)
     _, first = await leader_and_learner(nodes)
     await crash(first)
     second = await nodes.start("learner", node_id=2, cookie=COOKIE)

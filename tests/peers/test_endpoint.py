@@ -8,6 +8,7 @@ import pytest
 from aspen.base.limits import NET_CONNECTIONS
 from aspen.peers.link import NET_DIAL_BACKLOG_BYTES
 from tests.support.net.peers import assert_aborted, soon
+from tests.support.real_node import set_limit
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
@@ -42,7 +43,7 @@ async def test_both_sides_may_dial_at_the_same_time(a, b):
 @pytest.mark.parametrize("wrong", ["name", "address"])
 async def test_frames_are_rejected_during_reconnect_backoff(a, b, no_such_host, nowhere, wrong, monkeypatch):
     for bound in ("MIN", "MAX"):
-        monkeypatch.setattr(f"aspen.base.limits.NET_RECONNECT_{bound}_MS", 60_000)
+        set_limit(monkeypatch, f"NET_RECONNECT_{bound}_MS", 60_000)
     if wrong == "address":
         monkeypatch.setattr("aspen.base.limits.NET_DIAL_MS", 50)
     a.book.add(b.id, nowhere if wrong == "address" else (no_such_host, 7300), "manual")
@@ -115,7 +116,7 @@ async def test_keepalive_preserves_idle_connections_and_dead_peers_time_out(turn
 
 
 async def test_send_fails_when_the_backlog_is_full(a, b, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NET_SEND_BACKLOG_BYTES", 1_000_000)
+    monkeypatch.setattr("aspen.peers.link.NET_SEND_BACKLOG_BYTES", 1_000_000)
     await a.add_peer(b).deliver_to(b)
     b.kill()
     accepted = [a.send(b, bytes(100_000)) for _ in range(11)]
@@ -131,7 +132,7 @@ async def test_backlog_is_limited_before_a_connection_exists(a, b):
 
 
 async def test_keys_are_updated_before_the_packet_limit(a, b, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NET_KEY_PACKETS", 20)
+    monkeypatch.setattr("aspen.transport.quic.driver.NET_KEY_PACKETS", 20)
     secrets = set()
     for _ in range(100):
         await a.add_peer(b).deliver_to(b)

@@ -14,6 +14,7 @@ from aioquic.quic.packet import QuicFrameType, QuicPacketType
 from aioquic.quic.packet_builder import QuicPacketBuilder
 
 from tests.support.net.peers import soon
+from tests.support.real_node import set_limit
 from tests.support.tiers import seeds
 from tests.support.waiting import eventually
 
@@ -81,7 +82,7 @@ async def bombard(target, rng, captured, count):
 async def test_garbage_causes_no_crash_or_leak(start_peer, b, monkeypatch, admission_limits, count):
     if admission_limits == "raised":  # Let every datagram reach the parsers.
         for limit in ("NET_RETRY_ABOVE", "NET_UNAUTHENTICATED", "NET_CONNECTIONS"):
-            monkeypatch.setattr(f"aspen.base.limits.{limit}", 100_000)
+            set_limit(monkeypatch, limit, 100_000)
     # Log records captured by pytest would look like a leak.
     monkeypatch.setattr(logging.getLogger("quic"), "disabled", True)
     rng = random.Random(admission_limits)
@@ -93,7 +94,7 @@ async def test_garbage_causes_no_crash_or_leak(start_peer, b, monkeypatch, admis
     a.tap(lambda wire, datagram, to: captured.append(datagram) or wire(datagram, to))
     for _ in range(20):
         await a.add_peer(b).deliver_to(b)
-    monkeypatch.setattr("aspen.base.limits.NET_HANDSHAKE_MS", 200)
+    monkeypatch.setattr("aspen.peers.connection.NET_HANDSHAKE_MS", 200)
     tracemalloc.start()
     try:
         for _ in range(4):
@@ -115,7 +116,7 @@ async def test_garbage_causes_no_crash_or_leak(start_peer, b, monkeypatch, admis
 
 async def test_handshake_flood_is_bounded_and_cleaned_up(turn_clock, start_peer, a, b, monkeypatch):
     """The flood consists of valid Initial packets whose handshakes are never completed."""
-    monkeypatch.setattr("aspen.base.limits.NET_HANDSHAKE_MS", 40_000)
+    monkeypatch.setattr("aspen.peers.connection.NET_HANDSHAKE_MS", 40_000)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         a.tap(lambda wire, datagram, to: sender.sendto(datagram, b.address))
         for _ in range(70):

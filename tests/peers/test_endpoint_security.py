@@ -116,7 +116,7 @@ async def test_an_unknown_application_protocol_is_refused(b, raw_client):
 
 
 async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, b, raw_client, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NET_HANDSHAKE_MS", 30_000)
+    monkeypatch.setattr("aspen.peers.connection.NET_HANDSHAKE_MS", 30_000)
     silent = await raw_client(b)
     await silent.protocol.ping()  # A packet acknowledged after the clock jump would inflate the RTT.
     turn_clock(30)
@@ -126,7 +126,7 @@ async def test_a_client_that_never_finishes_its_handshake_times_out(turn_clock, 
 
 
 async def test_oldest_unauthenticated_connection_is_evicted(a, start_peer, raw_client, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NET_RETRY_ABOVE", 2)
+    monkeypatch.setattr("aspen.peers.endpoint.NET_RETRY_ABOVE", 2)
     monkeypatch.setattr("aspen.base.limits.NET_UNAUTHENTICATED", 3)
     b = await start_peer(2)
     crowd = [await raw_client(b) for _ in range(3)]

@@ -14,7 +14,12 @@ import structlog.testing
 
 from aspen.base import limits
 from aspen.errors import InvariantViolation
-from aspen.peers.link import NET_DIAL_BACKLOG_BYTES, NET_UNREACHABLE_REPORT_INTERVAL_MS
+from aspen.peers.link import (
+    NET_DIAL_BACKLOG_BYTES,
+    NET_RECONNECT_MAX_MS,
+    NET_RELAY_AFTER_MS,
+    NET_UNREACHABLE_REPORT_INTERVAL_MS,
+)
 from tests.support.net.peers import InMemoryRelay
 from tests.support.tiers import seeds
 
@@ -57,7 +62,7 @@ async def test_backoff_grows_with_jitter_and_resets_when_the_peer_dials(
         waits_ms = [await next_wait_ms() for _ in range(30)]
         assert waits_ms[0] == min(waits_ms) == limits.NET_RECONNECT_MIN_MS
         assert all(wait_ms <= waits_ms[0] * 2**failures for failures, wait_ms in enumerate(waits_ms))
-        assert limits.NET_RECONNECT_MAX_MS / 2 < max(waits_ms) <= limits.NET_RECONNECT_MAX_MS
+        assert NET_RECONNECT_MAX_MS / 2 < max(waits_ms) <= NET_RECONNECT_MAX_MS
         assert len(set(waits_ms[6:])) > 10  # Jitter keeps peers from reconnecting in lockstep.
         b.add_peer(a).channel.dial(a.id)
         await advance(10, steps=10)
@@ -140,7 +145,7 @@ async def test_relays_are_tried_in_turn(turn_clock, advance, start_peer, b):
             await advance()
             assert set(sent_via) == {(relay, b.id)}
             await advance(limits.NET_DIAL_MS + 1)
-            await advance(limits.NET_RECONNECT_MAX_MS + 1)
+            await advance(NET_RECONNECT_MAX_MS + 1)
 
 
 async def test_probes_back_off_but_a_new_address_is_probed_immediately(
@@ -155,7 +160,7 @@ async def test_probes_back_off_but_a_new_address_is_probed_immediately(
                 dial_times.append(second)
         return dial_times
 
-    monkeypatch.setattr(limits, "NET_PROBE_MIN_MS", 4_000)
+    monkeypatch.setattr("aspen.peers.link.NET_PROBE_MIN_MS", 4_000)
     relay = InMemoryRelay()
     a = await start_peer(1, relay=relay)
     b = await start_peer(2, relay=relay)
@@ -180,7 +185,7 @@ async def test_slow_direct_dial_cleans_up_the_relayed_dial(turn_clock, advance, 
     with turn_clock.stopped(), structlog.testing.capture_logs() as logs:
         assert a.add_peer(b).send(b, b"hello")
         with patch.object(limits, "NET_DIAL_MS", relay_ms):
-            await advance(limits.NET_RELAY_AFTER_MS + 1)
+            await advance(NET_RELAY_AFTER_MS + 1)
         assert a.resource_counts().connections == 2
         await advance(2_000, steps=4)
         for _ in range(20):

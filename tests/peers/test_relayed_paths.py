@@ -4,7 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from aspen.base.limits import NET_DATAGRAM_BYTES, NET_RELAY_AFTER_MS
+from aspen.base.limits import NET_DATAGRAM_BYTES
+from aspen.peers.link import NET_RELAY_AFTER_MS
 from tests.support.net.peers import CLUSTER_ID, COOKIE, InMemoryRelay, soon
 from tests.support.waiting import eventually
 
@@ -36,7 +37,7 @@ async def test_relay_connects_peers_and_sees_only_ciphertext(relayed):
 async def test_relay_is_unused_until_the_direct_path_fails(turn_clock, relayed, monkeypatch):
     relay, a, b = relayed
     with monkeypatch.context() as patched:
-        patched.setattr("aspen.base.limits.NET_RELAY_AFTER_MS", 120_000)  # Allow for a slow handshake.
+        patched.setattr("aspen.peers.link.NET_RELAY_AFTER_MS", 120_000)  # Allow for a slow handshake.
         await a.add_peer(b).deliver_to(b)
     assert (a.paths(), relay.carried) == ({"direct"}, [])
     for peer in (a, b):

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from aspen.base.limits import NET_STREAM_WINDOW_BYTES, NET_STREAMS, SNAPSHOT_FRAME_BYTES
+from aspen.base.limits import NET_STREAMS, SNAPSHOT_FRAME_BYTES
 from aspen.peers.streams import NET_STREAM_SEND_BYTES
+from aspen.transport.quic.internals import NET_STREAM_WINDOW_BYTES
 from tests.support.net.peers import FRAMES, assert_aborted, framed, soon
 from tests.support.waiting import eventually
 

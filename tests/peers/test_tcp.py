@@ -21,7 +21,7 @@ SILENCE_MS = 20_000
 @pytest.fixture
 def wire(monkeypatch):
     """Return a TCP proxy, and direct all offers made during the test through it."""
-    monkeypatch.setattr("aspen.base.limits.NET_TCP_RETRY_MIN_MS", 20)
+    monkeypatch.setattr("aspen.peers.tcp.NET_TCP_RETRY_MIN_MS", 20)
     wire = TcpProxy()
     new = Offer.new
 

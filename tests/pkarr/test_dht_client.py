@@ -20,7 +20,7 @@ TARGET = bytes(20)
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     monkeypatch.setattr("aspen.base.limits.DHT_QUERY_MS", 60_000)
-    monkeypatch.setattr("aspen.base.limits.DHT_JOIN_PAUSE_MS", 1)
+    monkeypatch.setattr("aspen.pkarr.dht_connection.DHT_JOIN_PAUSE_MS", 1)
 
 
 async def test_a_packet_is_stored_at_the_twenty_nodes_closest_to_its_key():

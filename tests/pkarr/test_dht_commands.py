@@ -16,7 +16,7 @@ from tests.support.state.signed_packets import ALICE, BOB, KEY
 @pytest.fixture
 async def dht(monkeypatch):
     monkeypatch.setattr("aspen.base.limits.DHT_QUERY_MS", 30_000)
-    monkeypatch.setattr("aspen.base.limits.DHT_JOIN_PAUSE_MS", 1)
+    monkeypatch.setattr("aspen.pkarr.dht_connection.DHT_JOIN_PAUSE_MS", 1)
     async with small_dht.running(small_dht.HOST) as (_, (node,)):
         node.text = "{}:{}".format(*node.address)
         yield node

@@ -19,8 +19,8 @@ HOUR_S = 3_600
 @pytest.fixture(autouse=True)
 def few_checks(monkeypatch):
     """Most of the CPU time would go into checks of the idle connection."""
-    monkeypatch.setattr("aspen.base.limits.DHT_CHECK_MS", 600_000)
-    monkeypatch.setattr("aspen.base.limits.DHT_REJOIN_MS", 60_000)
+    monkeypatch.setattr("aspen.pkarr.dht_connection.DHT_CHECK_MS", 600_000)
+    monkeypatch.setattr("aspen.pkarr.dht_connection.DHT_REJOIN_MS", 60_000)
 
 
 class Cluster:

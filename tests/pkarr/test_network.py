@@ -11,7 +11,7 @@ from aspen.base.limits import DHT_LOOKUPS
 from aspen.errors import NetworkError, NoLeader
 from aspen.pkarr.core.packet import SignedPacket
 from aspen.pkarr.dht import DhtLookup
-from aspen.pkarr.dht_network import DhtNetwork
+from aspen.pkarr.dht_network import DHT_NEGATIVE_MS, DhtNetwork
 from aspen.state.packets.overdue import DHT_CACHE_MIN_MS
 from tests.support.state.signed_packets import KEY, packet, refused
 
@@ -69,7 +69,7 @@ async def dht():
     await instance.network.close()
 
 
-@pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, limits.DHT_NEGATIVE_MS)])
+@pytest.mark.parametrize(("there", "life_ms"), [*LIVES, (None, DHT_NEGATIVE_MS)])
 async def test_result_is_proposed_and_cached_for_its_ttl(dht, there, life_ms):
     assert dht.network.cached(KEY) is None
     assert await dht.resolve(there) == (there, 1)

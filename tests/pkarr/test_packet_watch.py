@@ -5,7 +5,8 @@ import gc
 
 import pytest
 
-from aspen.base.limits import HTTP_HEARTBEAT_MS, PKARR_WATCHES_PER_CLIENT
+from aspen.base.limits import PKARR_WATCHES_PER_CLIENT
+from aspen.http.server.service import HTTP_HEARTBEAT_MS
 from aspen.state.commands import encode_command
 from aspen.state.kv.commands import KvSet
 from aspen.state.packets.commands import PacketDelete, PacketsExpire, PacketsPut

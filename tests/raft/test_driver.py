@@ -477,7 +477,7 @@ def test_rejected_change_reports_reason_in_its_marker():
 
 
 def test_batch_of_cancelled_writes_proposes_nothing(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSAL_BATCH", 1)
+    monkeypatch.setattr("aspen.raft.core.pending.RAFT_PROPOSAL_BATCH", 1)
     node = Node()
     node.propose().cancel()
     node.propose(MARKER, change=Remove(3).change(roster()))

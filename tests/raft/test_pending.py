@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from aspen.base.limits import RAFT_CLIENT_RECHECK_MS, RAFT_PROPOSE_MS
+from aspen.base.limits import RAFT_PROPOSE_MS
 from aspen.base.telemetry.tracing import CURRENT, Trace
 from aspen.errors import InvariantViolation, NoLeader, OutcomeUnknown, Overloaded
 from aspen.raft.core.messages import Entry
-from aspen.raft.core.pending import RAFT_READ_RETRY_MS, PendingProposals, PendingReads
+from aspen.raft.core.pending import RAFT_CLIENT_RECHECK_MS, RAFT_READ_RETRY_MS, PendingProposals, PendingReads
 from aspen.raft.core.ports import ApplyJob, open_envelope
 
 INCARNATION = b"12345678"
@@ -120,7 +120,7 @@ async def test_excess_proposals_are_rejected_immediately(proposals, monkeypatch)
 
 
 async def test_batches_are_bounded_and_oldest_first(proposals, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSAL_BATCH", 2)
+    monkeypatch.setattr("aspen.raft.core.pending.RAFT_PROPOSAL_BATCH", 2)
     for i in range(5):
         proposals.ask(b"%d" % i)
     batches = [[command for _, command in proposals.take(0)] for _ in range(4)]
@@ -212,7 +212,7 @@ class Caller:
 
 async def test_abandoned_write_is_not_proposed(proposals, monkeypatch):
     """The client disconnected, or the caller was cancelled, while no leader was known."""
-    monkeypatch.setattr("aspen.base.limits.RAFT_CLIENT_RECHECK_MS", 0)
+    monkeypatch.setattr("aspen.raft.core.pending.RAFT_CLIENT_RECHECK_MS", 0)
     callers = [Caller() for _ in range(3)]
     futures = []
     for n, caller in enumerate(callers):

@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from http.client import HTTPException
 from typing import Any
 
-from aspen.base.limits import RAFT_COMPACT_ENTRIES
+from aspen.raft.shell.log_files import RAFT_COMPACT_ENTRIES
 from tests.support.e2e.cluster import Cluster, NodeProcess, https_settings
 from tests.support.soak.shared import Shared
 from tests.support.waiting import wait_until

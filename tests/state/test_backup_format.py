@@ -145,7 +145,7 @@ def source():
 
 
 def test_multi_frame_backup_is_restored(tmp_path, source, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.BACKUP_COMMIT_CHUNKS", 8)
+    monkeypatch.setattr("aspen.cluster.offline.BACKUP_COMMIT_CHUNKS", 8)
     data, held = source
     assert restore(data, tmp_path / "new")["pairs"] == sum(map(len, held.values()))
     with opened(tmp_path / "new", read_only=True) as store:

@@ -83,11 +83,7 @@ PINNED = {
 """Add a line for each new limit. Never change a line: released versions apply the log with these values."""
 
 NOT_REPLICATED = {
-    "aspen.state.store.durable_root": "when the store is synced",
     "aspen.state.store.environment": "how the store's files are opened and synced",
-    "aspen.state.store.idle_reads": "how many read transactions are reused",
-    "aspen.state.store.integrity": "how a scan begins",
-    "aspen.state.store.scan": "the pace of a scan",
     "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
     "aspen.state.store.renewals.logical_packets": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",

@@ -62,7 +62,7 @@ def member(tmp_path):
 
 @pytest.fixture
 def as_if_large(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.STORE_STARTUP_SCAN_BYTES", 0)
+    monkeypatch.setattr("aspen.cluster.store_check.STORE_STARTUP_SCAN_BYTES", 0)
 
 
 def assert_same_member(store):
@@ -310,7 +310,7 @@ def test_unreadable_sector_is_a_verdict_but_lack_of_memory_is_not(single, monkey
 
 
 def test_chunks_flow_during_the_scan_but_damaged_ones_never_end(single, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.STORE_SCAN_STEP_BYTES", BLOCK)
+    monkeypatch.setattr("aspen.state.store.scan.STORE_SCAN_STEP_BYTES", BLOCK)
     monkeypatch.setattr("aspen.state.store.chunks._SCANNED_BYTES_PER_CHUNK", 4 * BLOCK)
     with opened(single) as store:
         with closing(store.pin()) as version:

@@ -11,30 +11,29 @@ from pathlib import Path
 
 import pytest
 
-from aspen.base import limits
 from aspen.state.store.available_memory import available_bytes
 from aspen.state.store.environment import Store, make_current
-from aspen.state.store.preload import Preloader
+from aspen.state.store.preload import STORE_PRELOAD_SEGMENT_BYTES, Preloader
 from tests.support.e2e.cluster import NodeProcess, wait_settled
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
 LIBC = ctypes.CDLL(None)
 MIB = 1_048_576
-SEGMENT = limits.STORE_PRELOAD_SEGMENT_BYTES
+SEGMENT = STORE_PRELOAD_SEGMENT_BYTES
 pytestmark = needs("fincore")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs CAP_IPC_LOCK")
 
 
 @pytest.fixture(autouse=True)
 def poll_quickly(monkeypatch):
-    monkeypatch.setattr(limits, "STORE_PRELOAD_POLL_MS", 10)
+    monkeypatch.setattr("aspen.state.store.preload.STORE_PRELOAD_POLL_MS", 10)
 
 
 @pytest.fixture
 def sweep_often(monkeypatch):
-    monkeypatch.setattr(limits, "STORE_SWEEP_MS", 50)
-    monkeypatch.setattr(limits, "STORE_SWEEP_IDLE_FACTOR", 0)
+    monkeypatch.setattr("aspen.state.store.preload.STORE_SWEEP_MS", 50)
+    monkeypatch.setattr("aspen.state.store.preload.STORE_SWEEP_IDLE_FACTOR", 0)
 
 
 def grow(store: Store, mebibytes: int) -> None:
@@ -181,14 +180,13 @@ def with_memlock_limit(limit_bytes: int, command: list[str]) -> list[str]:
 
 OUTGROW_THE_LIMIT = """
 import sys, time
-from aspen.base import limits
-limits.STORE_PRELOAD_SEGMENT_BYTES = 65_536
-limits.STORE_PRELOAD_POLL_MS = 10
+from aspen.state.store import preload
 from aspen.state.store.environment import Store
-from aspen.state.store.preload import Preloader
 
+preload.STORE_PRELOAD_SEGMENT_BYTES = 65_536
+preload.STORE_PRELOAD_POLL_MS = 10
 store = Store.open(sys.argv[1])
-preloader = Preloader(store, lock=True)
+preloader = preload.Preloader(store, lock=True)
 with store.write() as txn:
     txn.put(b"large", bytes(1_000_000), db=store.tables["log"])
 while not preloader.problem or preloader.loaded_bytes < 1_000_000:

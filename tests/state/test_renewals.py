@@ -27,10 +27,11 @@ from aspen.state.packets.commands import (
 from aspen.state.settings import SettingPut
 from aspen.state.state_hash import hash_state
 from aspen.state.store.chunks import Position, count_pairs, read_chunks
-from aspen.state.store.renewals import merge
+from aspen.state.store.renewals import merge, writer
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, read_schema
 from tests.support.driver.stopped_node import compact
+from tests.support.real_node import set_limit
 from tests.support.state.packet_state import State
 from tests.support.state.signed_packets import KEY, A, put
 from tests.support.state.stores import opened, rows
@@ -59,8 +60,8 @@ def small_journal(monkeypatch):
         "INDEX_SEGMENT_ROWS": 7,
     }
     for name, value in small.items():
-        monkeypatch.setattr(limits, f"RENEWAL_{name}", value)
-    monkeypatch.setattr(limits, "STORE_SYNC_MS", 1e9)
+        set_limit(monkeypatch, f"RENEWAL_{name}", value)
+    monkeypatch.setattr("aspen.state.store.durable_root.STORE_SYNC_MS", 1e9)
     monkeypatch.setattr("aspen.state.state_hash.HASH_BATCH_SLEEP_MS", 0)
 
 
@@ -188,7 +189,7 @@ def test_aborted_merge_loses_nothing(store, small_journal, monkeypatch, failing,
     def fail(*_):
         raise StorageFull("the disk is full")
 
-    monkeypatch.setattr(limits, "RENEWAL_JOURNAL_ROWS", capacity)
+    monkeypatch.setattr(writer, "RENEWAL_JOURNAL_ROWS", capacity)
     state = member(store)
     oracle = member()
     for each in (state, oracle):
@@ -280,7 +281,7 @@ def test_renewal_leaves_the_packets_table_alone(store):
 def test_renewal_shortly_before_expiry_is_written_in_place(store):
     state = member(store)
     state.do(put(1, A), 1_000)
-    state.do(put(2, A), 1_001 + limits.RENEWAL_DEFER_AGE_MS)
+    state.do(put(2, A), 1_001 + writer.RENEWAL_DEFER_AGE_MS)
     assert extent(store).end == 0
 
 
@@ -329,24 +330,24 @@ def test_expiry_spares_a_renewed_packet(store):
 
 
 def test_journal_stays_short(store, small_journal, monkeypatch):
-    monkeypatch.setattr(limits, "RENEWAL_MERGE_STEPS", 8)
+    monkeypatch.setattr(writer, "RENEWAL_MERGE_STEPS", 8)
     state = member(store)
     for step in range(300):
         renew_all(state, 2_000_000 + step, [KEYS[step % len(KEYS)]])
-        assert len(rows(store, [JOURNAL_TABLE])[JOURNAL_TABLE]) <= 1.5 * limits.RENEWAL_MERGE_MAX_ROWS
+        assert len(rows(store, [JOURNAL_TABLE])[JOURNAL_TABLE]) <= 1.5 * writer.RENEWAL_MERGE_MAX_ROWS
         assert extent(store).stale_age_count <= extent(store).row_count
 
 
 def test_journal_is_bounded_if_no_merge_ever_ends(tmp_path, small_journal):
-    for step in range(limits.RENEWAL_JOURNAL_ROWS + 5):
+    for step in range(writer.RENEWAL_JOURNAL_ROWS + 5):
         with opened(tmp_path) as store:
             renew_all(member(store), 2_000_000 + step, KEYS[:1])
             journal_rows = extent(store).row_count
-    assert journal_rows == limits.RENEWAL_JOURNAL_ROWS + 1  # The last row cancels the pending renewal.
+    assert journal_rows == writer.RENEWAL_JOURNAL_ROWS + 1  # The last row cancels the pending renewal.
 
 
 def test_index_forgets_merged_rows(store, small_journal, monkeypatch):
-    monkeypatch.setattr(limits, "RENEWAL_MERGE_STEPS", 8)
+    monkeypatch.setattr(writer, "RENEWAL_MERGE_STEPS", 8)
     state = member(store)
     tracemalloc.start()
     try:
@@ -359,7 +360,7 @@ def test_index_forgets_merged_rows(store, small_journal, monkeypatch):
 
 
 def test_each_transaction_merges_a_bounded_part(store):
-    keys = [number.to_bytes(32, "big") for number in range(limits.RENEWAL_MERGE_MIN_ROWS)]
+    keys = [number.to_bytes(32, "big") for number in range(writer.RENEWAL_MERGE_MIN_ROWS)]
     state = member(store)
     renew_all(state, 2_000_000, keys)
     renew_all(state, 2_000_001, keys[1:])
@@ -367,7 +368,7 @@ def test_each_transaction_merges_a_bounded_part(store):
     while extent(store).first < len(keys):
         transactions += 1
         renew_all(state, 2_000_001 + transactions, keys[:1])
-    steps = limits.RENEWAL_MERGE_MIN_STEPS + limits.RENEWAL_MERGE_STEPS
+    steps = limits.RENEWAL_MERGE_MIN_STEPS + writer.RENEWAL_MERGE_STEPS
     assert transactions >= 2 * len(keys) / steps
 
 

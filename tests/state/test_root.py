@@ -92,7 +92,7 @@ def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     def cut():
         cuts.append((disk.image(tmp_path / str(len(cuts)), dice), history[synced:]))
 
-    monkeypatch.setattr("aspen.base.limits.STORE_SYNC_MS", 1e9)  # the test triggers each sync
+    monkeypatch.setattr("aspen.state.store.durable_root.STORE_SYNC_MS", 1e9)  # the test triggers each sync
     with monkeypatch.context() as patch:
         patch.setattr(durable_root, "os", disk)
         with opened(tmp_path / "node") as store:
@@ -165,7 +165,7 @@ def test_startup_waits_for_workers_of_a_killed_node(tmp_path, monkeypatch):
         saved = (store.path / "root").read_bytes()
         put(store, b"k", b"not synced")
     (store.path / "root").write_bytes(saved)
-    monkeypatch.setattr("aspen.base.limits.STORE_READERS_EXIT_MS", 20)
+    monkeypatch.setattr("aspen.state.store.durable_root.STORE_READERS_EXIT_MS", 20)
     command = [sys.executable, "-c", READER, store.path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         assert reader.stdout.readline()
@@ -184,7 +184,7 @@ def test_failed_sync_stops_all_writes(tmp_path, monkeypatch):
             put(store, b"k", b"%d" % number)
             time.sleep(0.01)
 
-    monkeypatch.setattr("aspen.base.limits.STORE_SYNC_MS", 1)
+    monkeypatch.setattr("aspen.state.store.durable_root.STORE_SYNC_MS", 1)
     with opened(tmp_path) as store, monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", Mock(side_effect=OSError(5, "Input/output error")))
         with pytest.raises(StorageError, match=r"could not sync: .*Input/output error"):
@@ -207,7 +207,7 @@ def test_sync_thread_exits_if_the_store_closes(tmp_path, monkeypatch):
         join(thread, 30)
         assert not thread.is_alive()
 
-    monkeypatch.setattr("aspen.base.limits.STORE_SYNC_MS", 1)
+    monkeypatch.setattr("aspen.state.store.durable_root.STORE_SYNC_MS", 1)
     with monkeypatch.context() as patch, opened(tmp_path) as store:
         patch.setattr(threading.Event, "clear", clear_after_close)
         patch.setattr(threading.Thread, "join", see_it_end)

@@ -2,8 +2,8 @@
 
 mypyc inlines the value of a `Final` constant. An override would then work from source, but do nothing against
 the wheel. A module also keeps the old value of a constant that it imports by name, or that it reads while it
-is being imported. So a limit that tests change is annotated as `int`, and compiled functions read it as
-`limits.NAME`.
+is being imported. So a limit that tests change is annotated as `int`, and compiled code reads it only inside
+functions: as `limits.NAME`, or as a global of its own module.
 
 Aspen's modules check every assignment to a constant, which covers `set_limit`, `monkeypatch` and
 `unittest.mock`. They do so from source too, except in tests that are marked `source`.
@@ -55,7 +55,7 @@ def check_override(module_name: str, name: str) -> None:
     if not _GuardedModule.allows_overrides and (compiled := _module_that_ignores(module_name, name)):
         pytest.fail(
             f"Overriding {module_name}.{name} has no effect on the compiled module {compiled}. "
-            "Make it a limit without `Final` that is read as `limits.NAME`, or mark the test `source`."
+            "Remove `Final` and read it where it is used, or mark the test `source`."
         )
 
 
@@ -86,6 +86,8 @@ def _fixed_constants(module: ModuleType) -> Iterator[Constant]:
                     if alias.name.isupper():
                         yield origin, alias.name
                         yield module.__name__, alias.asname or alias.name
+            case ast.Name(id=name, ctx=ast.Load()) if name.isupper() and not is_in_function:
+                yield module.__name__, name
             case ast.Attribute(value=ast.Name(id=variable), attr=name) if name.isupper():
                 owner = getattr(module, variable, None)
                 is_aspens = isinstance(owner, ModuleType) and owner.__name__.startswith("aspen.")

@@ -4,7 +4,6 @@ Tests use it through `aspen.api`, or through HTTP and DNS on loopback.
 """
 
 import asyncio
-import sys
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -17,6 +16,7 @@ from aspen.api import KvClient
 from aspen.config import ClusterBootstrapConfig, DnsServerConfig, IrohConfig
 from aspen.nameserver.cookie_secret import CookieSecretRotation
 from aspen.node import Node, bootstrap_node
+from tests.support.overrides import modules_with
 from tests.support.settling import Report, Settling, Stored
 from tests.support.waiting import eventually
 
@@ -74,10 +74,8 @@ def url_of(node: Node) -> str:
 
 
 def set_limit(monkeypatch: Any, name: str, value: float) -> None:
-    """Override a constant of `aspen.base.limits`, including in the modules that have imported it."""
-    modules = [each for path, each in sys.modules.items() if path.startswith("aspen.") and name in vars(each)]
-    assert modules, f"no module of Aspen has a constant named {name}"
-    for module in modules:
+    """Override a limit, wherever it is defined, and in the modules that have imported it."""
+    for module in modules_with(name):
         monkeypatch.setattr(module, name, value)
 
 

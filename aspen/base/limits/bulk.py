@@ -12,7 +12,6 @@ FORMAT_DETECTION_BYTES: Final = 65_536
 # Unlike a zone file, a file in another format is held in memory. These limit its size and its contents.
 CONVERTED_BYTES: Final = 8 * 1_048_576
 CONVERTED_RECORDS: Final = 100_000
-CONVERTED_JSON_VALUES: Final = 500_000
 
 # One request replaces an address in at most this many zones, and this many RRsets in all of them together.
 REPLACE_ADDRESS_ZONES: Final = 1_000

@@ -18,12 +18,8 @@ CLIENT_PROBE_MS: Final = 2_000
 # A stream is considered broken after this long without data.
 CLIENT_IDLE_TIMEOUT_MS: Final = 30_000
 
-# A watch uses this shorter idle timeout if its client can fail over.
-CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
-
-# A host name is looked up again after this time, and after a failure of a node, but not within the minimum.
+# A host name is looked up again after this time.
 CLIENT_LOOKUP_MS: Final = 30_000
-CLIENT_LOOKUP_MIN_MS: Final = 1_000
 
 # The backoff between retries starts at the minimum and doubles up to the maximum.
 CLIENT_RETRY_MIN_MS: Final = 20
@@ -39,9 +35,6 @@ CLIENT_RESPONSE_BYTES: Final = 64 * 1_048_576
 SEMAPHORE_HOLDERS: Final = 9_999
 
 # --- the command line -----------------------------------------------------------------------------
-
-# An operation on a whole zone shows its progress once it has taken this long.
-CLIENT_PROGRESS_DELAY_MS: Final = 1_000
 
 # Long tables are printed in batches of this many rows.
 TABLE_BATCH_ROWS: Final = 1_000
@@ -75,20 +68,14 @@ MIGRATE_KEY_FILE_BYTES: Final = 65_536
 # Blocks in BIND's configuration, and references to named lists, may be nested this deeply.
 MIGRATE_NESTING_DEPTH: Final = 32
 
-# Access to a zone is probed from this many addresses, and with this many keys of each of its lists.
-MIGRATE_PROBED_ADDRESSES: Final = 8
+# Access to a zone is probed with this many keys of each of its lists.
 MIGRATE_PROBED_KEYS: Final = 4
-
-# This many zones get all of those probes, and at most this many that have the same rules.
-MIGRATE_PROBED_ZONES: Final = 200
-MIGRATE_PROBED_ALIKE_ZONES: Final = 10
 
 # A report lists this many differences for each zone, and counts the rest.
 MIGRATE_SHOWN_DIFFERENCES: Final = 20
 
-# The store of iroh-dns-server is read into memory. It is read again if the server commits meanwhile.
+# The store of iroh-dns-server is read into memory.
 MIGRATE_STORE_BYTES: Final = 8 << 30
-MIGRATE_STORE_READS: Final = 10
 
 # --- commands that `aspen kv` runs ----------------------------------------------------------------
 

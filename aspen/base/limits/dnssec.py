@@ -44,23 +44,17 @@ DNSSEC_LONGEST_WAIT_S: Final = DNSSEC_REFRESH_S + DNSSEC_MAX_CACHE_TTL_S
 # The TTL assumed for a DS record whose real TTL is unknown.
 DNSSEC_DS_TTL_S: Final = 86_400
 
-# The allowed range for a key's lifetime. The minimum leaves room for a rollover, which takes up to ten days.
+# A key's minimum lifetime leaves room for a rollover, which takes up to ten days.
 DNSSEC_LIFETIME_MIN_S: Final = 14 * 86_400
-DNSSEC_LIFETIME_MAX_S: Final = 100 * 366 * 86_400
 
-# While a rollover waits for the parent zone, the parent's servers are polled. The interval starts at the
-# minimum and doubles up to the maximum.
+# While a rollover waits for the parent zone, the parent's servers are polled, at first at this interval.
 DNSSEC_PARENT_MIN_S: Final = 600
-DNSSEC_PARENT_MAX_S: Final = 3_600
 
 # At most this many of a zone's nameservers are queried.
 DNSSEC_PARENT_SERVERS: Final = 32
 
 # The parents of this many zones can be queried concurrently.
 DNSSEC_PARENT_ZONES: Final = 16
-
-# A node asks for the DS records of at most this many zones per second, after an initial burst.
-DNSSEC_PARENT_CHECKS_PER_S: Final = 20
 
 # At this interval, the leader checks whether any rollover can advance.
 DNSSEC_ROLLOVER_MS: Final = 60_000
@@ -78,16 +72,12 @@ DNSSEC_SIGN_MS: Final = 1_800_000
 
 # --- Online signing -------------------------------------------------------------------------------
 
-# An online signature is valid for `DNSSEC_ONLINE_S`, and is replaced after `DNSSEC_ONLINE_STEP_S`.
-DNSSEC_ONLINE_S: Final = 2 * 86_400
-DNSSEC_ONLINE_STEP_S: Final = 86_400
-
 # Each process creates at most this many signatures per second for UDP. Beyond that, clients must use TCP.
 DNSSEC_ONLINE_PER_S: Final = 2_000
 
 # --- Maintenance ----------------------------------------------------------------------------------
 
-# A node runs its first such check this long after it first becomes the leader.
+# A node first checks for signatures that are due for renewal this long after it first becomes the leader.
 DNSSEC_FIRST_SCAN_MS: Final = 5_000
 
 # A scan of a zone's signatures yields to the event loop after this many names.
@@ -101,6 +91,4 @@ DNSSEC_ITERATIONS: Final = 150
 # The maximum for zones that Aspen signs. Newer validators already treat a zone with more as unsigned.
 DNSSEC_SIGNING_ITERATIONS: Final = 50
 
-# These relations must hold however the values above are tuned.
-assert DNSSEC_ONLINE_STEP_S < DNSSEC_ONLINE_S < DNSSEC_MAX_CACHE_TTL_S
 assert DNSSEC_MIN_VALIDITY_S < DNSSEC_REFRESH_S < DNSSEC_SIGNATURE_S - DNSSEC_SPREAD_S - DNSSEC_RENEW_AHEAD_S

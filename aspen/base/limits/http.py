@@ -12,8 +12,6 @@ TOKEN_RESOURCES: Final = 64
 TOKEN_MAX_LIFETIME_S: Final = 10 * 366 * 86_400
 # The cluster remembers this many revoked secrets of tokens and TSIG keys, and forgets the oldest.
 REVOKED_SECRETS_KEPT: Final = 2_000
-# The tokens of running requests are revalidated at this interval.
-TOKEN_CHECK_S: float = 1
 # Denied admin requests are logged once for each sender, which is identified by its local user ID or by a
 # proxy header. After this many senders, further denials are not logged.
 ADMIN_DENIALS_LOGGED: Final = 100
@@ -70,9 +68,6 @@ HTTP_QUERY_PARAMETERS: Final = 16
 
 # Up to this much of a request body is buffered before the handler reads it.
 HTTP_READ_BUFFER_BYTES: Final = 65_536
-# The body of a rejected request is drained within these limits, so that the client receives the response.
-HTTP_DISCARD_BYTES: Final = 262_144
-HTTP_DISCARD_MS: Final = 1_000
 
 # --- Large responses ---------------------------------------------------------------------------
 
@@ -130,17 +125,12 @@ HTTP2_IDLE_FRAMES: Final = 1_000
 
 # Maximum number of concurrent event streams.
 HTTP_STREAMS: Final = 1_024
-# After a change, watchers are notified in batches of this size, yielding to the event loop in between.
-WATCHER_WAKE_BATCH: Final = 32
-# A stream sends a heartbeat after this long without an event.
-HTTP_HEARTBEAT_MS: Final = 15_000
 # Clients are told to wait this long before reconnecting.
 HTTP_STREAM_RETRY_MS: Final = 1_000
 
 # These relations must hold however the values above are tuned.
 assert HTTP_HEADER_BYTES < HTTP_HEAD_BYTES < HTTP2_HEADER_BLOCK_BYTES < HTTP2_HEADER_LIST_BYTES
 assert max(HTTP_STREAMS, HTTP_CONNECTIONS_PER_CLIENT) < HTTP_CONNECTIONS
-assert HTTP_HEARTBEAT_MS < HTTP_SEND_MS
 # One client alone can't exhaust the budget, and a full budget doesn't get HTTP/2 streams reset.
 assert RESPONSE_PAGE_BYTES < RESPONSE_BUDGET_MIN_BYTES * (1 - RESPONSE_BUDGET_CLIENT_SHARE)
 assert RESPONSE_BUDGET_MAX_BYTES + RESPONSE_PAGE_BYTES < HTTP2_UNSENT_BYTES
@@ -150,6 +140,3 @@ AUTOMATIC_IDEMPOTENCY_KEYS: Final = 50_000
 
 # Once the table has this size, a new key may hold no more for its later steps than for its response.
 IDEMPOTENCY_TABLE_BYTES: Final = 256 * 1_048_576
-
-# If a refusal is too large to store under its idempotency key, its texts are cut to this length.
-STORED_REFUSAL_CHARS: Final = 200

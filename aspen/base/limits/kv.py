@@ -34,13 +34,10 @@ SERVICE_RRSET_BYTES: Final = 62_000
 SERVICE_SIGNED_ADDITIONAL: Final = 32
 # A long poll waits at most this long for a service to change.
 SERVICE_WAIT_MS: Final = 300_000
-# A process that answers DNS queries looks for changed services at most this often. After more than this many
-# changes to the store, it compares each service instead.
-SERVICE_HISTORY_MS: Final = 1
-SERVICE_HISTORY_CHANGES: Final = 4_096
-# The estimated memory of its decoded services, which has room for 100,000 instances with a few tags each.
+# The estimated memory of the decoded services in a process that answers DNS queries. It has room for 100,000
+# instances with a few tags each.
 SERVICE_CACHE_BYTES: int = 96 * 1_048_576
-# Its reply cache grows by this much for each of those instances, up to this total.
+# The process's reply cache grows by this much for each of those instances, up to this total.
 SERVICE_REPLY_BYTES: Final = 1_024
 SERVICE_REPLIES_BYTES: Final = 100 * 1_048_576
 
@@ -51,17 +48,13 @@ KV_SCAN_DEFAULT: Final = 1_000
 KV_SCAN_MAX: Final = 10_000
 # One request counts at most this many keys.
 KV_COUNT_MAX: int = 100_000
-# A scan yields to the event loop after this many keys or bytes. A larger value gets a slice of its own.
+# A scan yields to the event loop after this many keys.
 KV_SLICE_KEYS: Final = 200
-KV_SLICE_BYTES: Final = 262_144
-# A stale read with `min_revision` waits at most this long for the replica to catch up.
-KV_MIN_REVISION_MS: int = 4_000
 
 # --- Restore and import -----------------------------------------------------------------------
 
 # A restored or recovered cluster numbers its revisions and log indexes from the Unix time in microseconds. It
-# ignores a clock that is before 2025 or after 2112, which leaves half of JSON's exact integers for counting.
-ROLLBACK_EARLIEST_MS: Final = 1_735_689_600_000
+# ignores a clock that is after 2112, which leaves half of JSON's exact integers for counting.
 ROLLBACK_START_MAX: Final = 2**52
 # `aspen kv import` writes up to this many bytes of keys and values in one command.
 KV_IMPORT_BYTES: Final = 1_048_576
@@ -75,9 +68,6 @@ KV_WATCHES: Final = 4_096
 # A watch yields to the event loop after this many changes or bytes, but never splits a revision.
 KV_WATCH_EVENTS: Final = 1_000
 KV_WATCH_BYTES: Final = 262_144
-# The watches of a node share a cache of recent changes, which is limited to this many revisions and bytes.
-KV_WATCH_RECENT: Final = 1_024
-KV_WATCH_RECENT_BYTES: Final = 8 * 1_048_576
 
 # --- Leases -----------------------------------------------------------------------------------
 
@@ -93,8 +83,7 @@ assert (6 + 4 / 3) * (KV_KEY_BYTES + KV_VALUE_BYTES) < KV_JSON_BYTES
 assert SERVICE_RRSET_BYTES <= ZONE_RRSET_BYTES  # An ALIAS can copy all addresses of a service into a zone.
 assert 4 * LEASE_CHECK_MS < LEASE_TTL_MIN_MS
 
-# The preview of a folder lists this many keys. It counts up to `KV_COUNT_MAX` keys, or this many bytes.
-KV_PREVIEW_KEYS: Final = 100
+# The preview of a folder counts up to `KV_COUNT_MAX` keys, or this many bytes.
 KV_PREVIEW_BYTES: Final = 256 * 1_048_576
 # One request copies or deletes at most this many keys of a folder.
 KV_FOLDER_STEP_KEYS: Final = 1_000

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aspen.base.limits.format import SETTING_NAME_BYTES, ZONE_RECORDS, ZONE_STAGES, ZONES
+from aspen.base.limits.format import ZONE_RECORDS, ZONES
 
 # --- Outgoing zone transfers ----------------------------------------------------------------------
 
@@ -20,9 +20,6 @@ DNS_IXFR_BYTES: Final = 32 * 1_048_576
 # The same limit for all of a node's incoming transfers together.
 DNS_IXFR_TOTAL_BYTES: Final = 4 * DNS_IXFR_BYTES
 
-# A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
-DNS_TRANSFER_SPOOL_BYTES: Final = 1_048_576
-
 # A transfer fails if the primary sends nothing for this long, or sends more slowly than this on average.
 DNS_TRANSFER_IDLE_MS: Final = 15_000
 DNS_TRANSFER_BYTES_PER_S: Final = 1_000
@@ -30,15 +27,9 @@ DNS_TRANSFER_BYTES_PER_S: Final = 1_000
 # The timeout for a whole transfer, which also applies to outgoing ones.
 DNS_TRANSFER_MS: Final = 7_200_000
 
-# --- Dynamic updates ------------------------------------------------------------------------------
-
-# A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
-DNS_UPDATES_REMEMBERED_MS: Final = 600_000
-
 # --- TSIG -----------------------------------------------------------------------------------------
 
-# The allowed lengths of a key's name and secret.
-TSIG_KEY_NAME_CHARS: Final = 253
+# The allowed lengths of a key's secret.
 TSIG_SECRET_MIN_BYTES: Final = 16
 TSIG_SECRET_BYTES: Final = 512
 
@@ -59,9 +50,6 @@ ALIASES: Final = 20_000
 # Address updates for the aliases of a zone are batched into commands of about this many changes.
 ALIAS_CHANGES: Final = 1_000
 
-# After this many conflicts, an address update no longer requires the rest of its zone to be unchanged.
-ALIAS_VERSION_TRIES: Final = 3
-
 # An ALIAS copies at most this many addresses of each type from a service. By default, a BIND secondary
 # rejects a whole zone that has a larger RRset.
 ALIAS_SERVICE_ADDRESSES: Final = 100
@@ -69,33 +57,16 @@ ALIAS_SERVICE_ADDRESSES: Final = 100
 # An ALIAS copies at most this many addresses of each type from an external target.
 ALIAS_EXTERNAL_ADDRESSES: Final = 20
 
-# An external target is looked up again when its TTL has passed, within these bounds. A zone that external
-# targets have changed isn't changed by them again for the minimum time, except for new or empty aliases.
+# An external target is looked up again when its TTL has passed, but not within this time. A zone that
+# external targets have changed isn't changed by them again for this time, except for new or empty aliases.
 ALIAS_LOOKUP_MIN_MS: Final = 10_000
-ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
 
 # The leader looks up at most this many external targets at a time, and as many whose last lookup has failed.
-# Each node may also look up this many for waiting clients, which wait for at most the following time.
+# Each node may also look up this many for waiting clients.
 ALIAS_LOOKUPS: Final = 16
-ALIAS_PROBE_MS: Final = 3_500
 
-# The query for a resolver's DNS64 prefixes may take this long, and its result is cached for this long.
-ALIAS_DNS64_QUERY_MS: Final = 2_000
-ALIAS_DNS64_CACHE_MS: Final = 10_000
-
-# When its target loses all addresses, an ALIAS keeps them for the zone's negative TTL, up to this maximum.
-ALIAS_GRACE_MAX_MS: Final = 3_600_000
-# For an external target, it keeps them for at least this long, which allows for a second lookup.
-ALIAS_EXTERNAL_GRACE_MIN_MS: Final = 60_000
-
-# The leader replicates its list of failing aliases at most this often, with at most this many entries.
-ALIAS_REPORT_MS: Final = 2_000
+# The leader's replicated list of failing aliases has at most this many entries.
 ALIAS_REPORTED_FAILURES: Final = 50
-
-# Every node looks for changes that affect aliases at this interval. Each time, it also compares this many
-# aliases with their targets in turn.
-ALIAS_CHECK_MS: Final = 500
-ALIAS_AUDIT: Final = 10
 
 # What can change unnoticed, such as the expiry of a packet, is examined at this interval.
 ALIAS_RECHECK_MS: Final = 10_000
@@ -105,20 +76,8 @@ ALIAS_TTL_S: Final = 60
 
 # --- NOTIFY ---------------------------------------------------------------------------------------
 
-# Changes within this time are coalesced into one NOTIFY.
-NOTIFY_DELAY_MS: Final = 200
-
-# At most this many NOTIFY messages await a response at any time, and as many retransmissions.
-NOTIFY_IN_FLIGHT: Final = 64
-NOTIFY_IN_FLIGHT_PER_TARGET: Final = NOTIFY_IN_FLIGHT // 2
-
-# An unanswered NOTIFY is retransmitted with exponential backoff (RFC 1996 §3.6).
-NOTIFY_RETRY_MIN_MS: Final = 1_000
-NOTIFY_RETRY_MAX_MS: Final = 60_000
+# An unanswered NOTIFY is sent this many times in all (RFC 1996 §3.6).
 NOTIFY_TRIES: Final = 8
-
-# The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
-NOTIFY_RECORD_INTERVAL_MS: Final = 500
 
 # --- dyndns2 --------------------------------------------------------------------------------------
 
@@ -146,9 +105,6 @@ ZONE_EDIT_CHANGES: Final = 15_000
 # A signed change or an IXFR diff can contain this many records, which take about half a second to apply.
 ZONE_DIFF_COMMAND_RECORDS: Final = 40_000
 
-# Maximum total size of the stored records of all names that one command changes.
-ZONE_REWRITTEN_BYTES: Final = 8 * 1_048_576
-
 # A change that doesn't fit in one command is applied by rewriting the whole zone. Only zones of up to
 # `ZONE_REWRITE_RECORDS` records can be rewritten.
 ZONE_REWRITE_RECORDS: Final = 100_000
@@ -156,9 +112,6 @@ ZONE_REWRITE_RECORDS: Final = 100_000
 # A change that conflicts with concurrent ones is retried for this long, but attempted at least this often.
 ZONE_CONFLICT_RETRY_MS: Final = 30_000
 ZONE_CONFLICT_TRIES: Final = 3
-# The random backoff after a conflict is at first up to this long. That bound doubles each time.
-ZONE_CONFLICT_BACKOFF_MS: Final = 5
-ZONE_CONFLICT_BACKOFF_MAX_MS: Final = 160
 
 # A dry run lists this many changed RRsets, and only counts the rest.
 DRY_RUN_RRSETS: Final = 1_000
@@ -178,14 +131,6 @@ ZONE_IMPORT_BYTES: Final = 512 * 1_048_576
 
 # An upload fails if the client sends no data for this long.
 ZONE_IMPORT_IDLE_MS: Final = 60_000
-
-# While an import is being signed, empty chunks are sent at this interval so that its stage doesn't expire.
-ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
-
-# If a chunk's outcome is unknown or there is no leader, the chunk is retried this many times, with this
-# delay.
-ZONE_STAGE_RETRIES: Final = 20
-ZONE_STAGE_RETRY_MS: Final = 250
 
 # An import yields to the event loop after parsing this many bytes or records.
 ZONE_FILE_BATCH_BYTES: Final = 4_096
@@ -220,9 +165,8 @@ ZONE_PAGE_BYTES: Final = 2 * 1_048_576
 # Long loops over zones, names or RRsets yield to the event loop after this many items.
 ZONE_SLICE: Final = 50
 
-# An export yields to the event loop after this many lines, or once they have this total length.
+# An export yields to the event loop after this many lines.
 ZONE_EXPORT_LINES: Final = 50
-ZONE_EXPORT_CHARS: Final = 65_536
 
 # The timeout for a search of zones, including the time spent queued behind other searches.
 ZONE_SEARCH_MS: Final = 10_000
@@ -256,9 +200,6 @@ ZONE_CHECK_FINDINGS: Final = 200
 # An imported zone with up to this many records is checked automatically, which takes about 2 seconds.
 ZONE_AUTO_CHECK_RECORDS: Final = 100_000
 
-# The review of a change stops after about this many names and rules, which take a few seconds.
-REVIEW_STEPS: Final = 50_000
-
 # An edit searches this many names of a zone's variants for records that depend on it. A dry run searches
 # `ZONE_AUTO_CHECK_RECORDS`.
 REVIEW_EDIT_SCANNED_NAMES: Final = 1_000
@@ -279,14 +220,6 @@ ZONE_REFRESHES: Final = 128
 # Zones that have the same primaries can take this many slots of a pool.
 ZONE_REFRESHES_PER_PRIMARY: Final = ZONE_REFRESHES // 2
 
-# To avoid bursts, a new refresh must also take one of its pool's *start slots*. It releases the slot when it
-# finishes, or after `ZONE_REFRESH_START_MS` if it is slow. Most refreshes finish within that time.
-ZONE_REFRESH_START_SLOTS: Final = 16
-ZONE_REFRESH_START_MS: Final = 1_000
-
-# This many full transfers can be stored concurrently. Small and large zones each have a pool of this size.
-ZONE_REFRESH_AXFR_SLOTS: Final = 2
-
 # A transfer is stored only while this share of the disk and of the LMDB map is free, or this many bytes.
 ZONE_TRANSFER_RESERVE_PERCENT: Final = 1
 ZONE_TRANSFER_RESERVE_BYTES: Final = 256 * 1_048_576
@@ -297,15 +230,8 @@ ZONE_REFRESH_LONG_MS: Final = 5_000
 ZONE_REFRESH_BACKOFF_FACTOR: Final = 3
 ZONE_REFRESH_BACKOFF_MAX_MS: Final = 300_000
 
-# After the replicated state changes, the scan for zones that are due for a refresh is delayed by this long.
-# One scan then covers several changes.
-ZONE_REFRESH_DELAY_MS: Final = 50
-
 # After scanning all zones, sleep for this multiple of the scan's duration.
 ZONE_SCAN_IDLE_FACTOR: Final = 10
-
-# The delay before retrying a refresh that failed because of this cluster rather than the primary.
-ZONE_REFRESH_RETRY_MS: Final = 1_000
 
 # --- The catalog zone -----------------------------------------------------------------------------
 
@@ -328,11 +254,8 @@ CATALOG_ZONES: Final = 9_500
 CATALOG_RESERVE_PERCENT: Final = 10
 CATALOG_RESERVE_BYTES: Final = 4 * 1024**3
 
-# Each catalog transfers this many new members concurrently, and retries as many. Of the completed transfers
-# of all catalogs, `CATALOG_AXFR_SLOTS` are stored concurrently.
+# Each catalog transfers this many new members concurrently, and retries as many.
 CATALOG_TRANSFERS: Final = 8
-CATALOG_TRANSFERS_IN_ALL: Final = 64
-CATALOG_AXFR_SLOTS: Final = 1
 
 # --- History and undo -----------------------------------------------------------------------------
 
@@ -352,12 +275,8 @@ HISTORY_BYTES: Final = 512 * 1_048_576
 HISTORY_COPY_RETENTION_MS: Final = 7 * 86_400_000
 HISTORY_COPY_RECORDS: Final = ZONE_RECORDS
 
-# One command removes at most this many entries.
-HISTORY_TRIM_ENTRIES: Final = 2_000
-
-# One response lists this many history entries. For each, it shows up to this many removed and added records.
+# One response lists this many history entries.
 HISTORY_PAGE: Final = 100
-HISTORY_SHOWN_RECORDS: Final = 100
 
 # The removed records of an entry are cut off once their JSON has this size, and so are the added records.
 HISTORY_SHOWN_BYTES: Final = 4 * 1_048_576
@@ -368,26 +287,15 @@ HISTORY_ROW_CHARS: Final = 80
 # A variant can store this many records and absent marks. An import computes them in memory.
 VARIANT_RECORDS: Final = 250_000
 
-# The changes to a variant travel in the command itself if they have at most this many names and bytes.
-# Otherwise the whole variant is uploaded in chunks.
-VARIANT_INLINE_NAMES: Final = 4_000
-VARIANT_INLINE_BYTES: Final = 500_000
-
-# If the signatures for such changes are larger than this, all signatures of the variant are uploaded.
-VARIANT_INLINE_DNSSEC_BYTES: Final = 2_000_000
-
-# When a whole zone is signed, the signatures of this many variants are uploaded early even if they would fit
-# in the command, provided that each has more than this many names.
-VARIANT_EARLY_STAGES: Final = 4
-VARIANT_EARLY_STAGE_NAMES: Final = 200
-
 # A view's IXFR diff is computed when it is requested. Beyond this many journal records, AXFR is used instead.
 VARIANT_IXFR_RECORDS: Final = 20_000
 
-# These relations must hold however the values above are tuned.
-assert DNS_UPDATES_REMEMBERED_MS >= 2_000 * TSIG_FUDGE_S  # Twice the fudge, in milliseconds.
-assert TSIG_KEY_NAME_CHARS + 8 < SETTING_NAME_BYTES
-# Each transfer in the three AXFR pools uses up to three stages (records, signatures and NSEC3). A stage must
-# remain for imports.
-assert 3 * (2 * ZONE_REFRESH_AXFR_SLOTS + CATALOG_AXFR_SLOTS) < ZONE_STAGES
+# --- PTR records ----------------------------------------------------------------------------------
+
+# One change of records offers or makes PTR changes for at most this many addresses.
+PTR_OFFERS: Final = 1_000
+
+# The search for the PTR record of an address follows at most this many CNAME and DNAME records.
+PTR_REDIRECTS: Final = 8
+
 assert CATALOG_MEMBERS < CATALOG_ZONES < ZONES

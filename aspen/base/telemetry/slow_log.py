@@ -7,14 +7,17 @@ reports how many were suppressed.
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, Final
 
 import structlog
 
-from aspen.base.limits import SLOW_LINES_BURST, SLOW_LINES_PER_S
 from aspen.base.ratelimit import Rate, RateLimiter
 
 log = structlog.get_logger("aspen.slow")
+
+# Sustained rate and burst size of the slow log.
+SLOW_LINES_PER_S: Final = 5
+SLOW_LINES_BURST: Final = 50
 
 
 class SlowLog:

@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
-from aspen.base.limits import SERVICE_MAX_EXTENSION_MS, SHUTDOWN_LEADER_TRANSFER_MS
+from aspen.base.limits import SERVICE_MAX_EXTENSION_MS
 from aspen.cli.command import Group, option
 from aspen.cli.common import DataDir, Output
 from aspen.cli.durations import duration
@@ -46,6 +46,10 @@ if TYPE_CHECKING:
 
 # Maximum total extension while waiting for a listen address to be assigned to the machine.
 _ADDRESS_MAX_EXTENSION_MS: Final = 120_000
+
+# A leader that is shutting down spends at most this long on transferring leadership.
+SHUTDOWN_LEADER_TRANSFER_MS: Final = 1_000
+
 
 app = Group("Run a node, or compact its store.")
 

@@ -23,6 +23,17 @@ from aspen.node import Node
 
 log = structlog.get_logger("aspen.service")
 
+# The status line is updated at this interval.
+SERVICE_STATUS_MS: Final = 1_000
+
+# A node that was removed, or whose disk is stalled, exits after this long even if its store hasn't closed.
+# The stop timeouts of the systemd units, the Compose file and the Helm chart must be longer.
+SHUTDOWN_FORCED_MS: Final = 20_000
+
+# The process of a removed node exits after this long, unless the node has been added again.
+NODE_REMOVED_MS: Final = 60_000
+
+
 _KEEPALIVES_PER_TIMEOUT: Final = 3
 """With three keep-alives per timeout, one can be late without causing a restart."""
 
@@ -52,9 +63,9 @@ async def wait_until_removed(node: Node) -> None:
     removal = consensus.driver.removal
     while True:
         time_since_removal_ms = removal.removed_ms
-        if not consensus.is_removal_provisional and time_since_removal_ms >= limits.NODE_REMOVED_MS:
+        if not consensus.is_removal_provisional and time_since_removal_ms >= NODE_REMOVED_MS:
             return
-        await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
+        await asyncio.sleep(SERVICE_STATUS_MS / 1000)
 
 
 @contextmanager
@@ -69,7 +80,7 @@ def exit_deadline(code: int) -> Iterator[None]:
         log.error("node_exit_forced", reason="the node has not stopped in time: check its disk")
         os._exit(code)
 
-    timer = threading.Timer(limits.SHUTDOWN_FORCED_MS / 1_000, force_exit)
+    timer = threading.Timer(SHUTDOWN_FORCED_MS / 1_000, force_exit)
     timer.start()
     try:
         yield
@@ -94,7 +105,7 @@ async def report_to_manager(manager: ServiceManager, node: Node) -> None:
             tasks.create_task(_feed_watchdog(manager, manager.watchdog_ms, detector))
         while True:
             manager.set_status(status_line(node))
-            await asyncio.sleep(limits.SERVICE_STATUS_MS / 1000)
+            await asyncio.sleep(SERVICE_STATUS_MS / 1000)
 
 
 async def _feed_watchdog(manager: ServiceManager, watchdog_ms: int, detector: StallDetector) -> None:

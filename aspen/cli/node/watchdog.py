@@ -21,6 +21,10 @@ from aspen.dns.wire.message import SOA, build_query
 from aspen.identity import Address
 from aspen.node import Node
 
+# Timeout of the DNS query with which the node probes itself.
+_SERVICE_PROBE_MS: Final = 1_000
+
+
 _ROOT: Final = b"\0"
 _WILDCARD_PROBE_HOSTS: Final = {"0.0.0.0": ("127.0.0.1",), "::": ("::1", "127.0.0.1")}  # noqa: S104 -- not bound here
 """The addresses at which to probe a wildcard listener. A listener on `::` also accepts IPv4, so it can be
@@ -80,7 +84,7 @@ async def _ignores_queries(address: Address) -> bool:
                 sockets.append(sock)
         if not sockets:
             return False
-        for _ in range(limits.SERVICE_PROBE_MS // limits.SERVICE_PROBE_RETRY_MS):
+        for _ in range(_SERVICE_PROBE_MS // limits.SERVICE_PROBE_RETRY_MS):
             for sock in sockets:
                 with suppress(OSError):  # counts as a lost query
                     sock.send(query)

@@ -13,12 +13,15 @@ from functools import cache
 from threading import Event, Lock, Thread
 from typing import Final, NamedTuple
 
-from aspen.base import limits
 from aspen.cli.common import Advance, Nodes, progress
 from aspen.errors import ClientError
 
 # Progress displays are updated at this interval.
 _CLIENT_PROGRESS_MS: Final = 200
+
+# An operation on a whole zone shows its progress once it has taken this long.
+CLIENT_PROGRESS_DELAY_MS: Final = 1_000
+
 
 _LABELS: Final = {
     "receiving": "records received:",
@@ -86,7 +89,7 @@ class _Display:
         self._shown = _Reading("", 0, None)
 
     def follow(self, read: Callable[[], _Reading | None]) -> None:
-        wait_ms = limits.CLIENT_PROGRESS_DELAY_MS
+        wait_ms = CLIENT_PROGRESS_DELAY_MS
         while not self._closed.wait(wait_ms / 1_000):
             wait_ms = _CLIENT_PROGRESS_MS
             with suppress(ClientError):  # The operation itself reports any real failure.

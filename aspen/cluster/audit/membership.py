@@ -41,6 +41,9 @@ log = structlog.get_logger("aspen.audit")
 _UNKNOWN: Final = Actor("unknown", AUTOMATIC.source)
 _OPERATOR: Final = Actor("operator", "offline")
 
+# The leader records a membership change itself if the node that made it hasn't done so within this time.
+AUDIT_MEMBERSHIP_GRACE_MS: Final = 5_000
+
 
 class MembershipAudit:
     """Implements `aspen.raft.shell.control.MembershipObserver`."""
@@ -87,7 +90,7 @@ class MembershipAudit:
             self._outdated_since_ms = None
         elif self._outdated_since_ms is None:
             self._outdated_since_ms = self._monotonic_ms()
-        elif self._monotonic_ms() - self._outdated_since_ms >= limits.AUDIT_MEMBERSHIP_GRACE_MS:
+        elif self._monotonic_ms() - self._outdated_since_ms >= AUDIT_MEMBERSHIP_GRACE_MS:
             self._outdated_since_ms = None
             await self._record_membership(_UNKNOWN)
 

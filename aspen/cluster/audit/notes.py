@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
 
-from aspen.base import limits
 from aspen.state.audit.commands import Note
+
+# A change to a setting is described by at most this many removed and added lines, each of this length.
+AUDIT_NOTE_LINES: Final = 100
+AUDIT_LINE_CHARS: Final = 300
 
 
 def property_lines(properties: Mapping[str, object]) -> Iterator[str]:
@@ -35,11 +39,11 @@ def build_note(
 ) -> Note:
     """Return a note that lists the differences between two descriptions, as far as they fit."""
     removed, added = diff_lines(old, new)
-    listed_removed = tuple(map(_shorten, removed[: limits.AUDIT_NOTE_LINES]))
-    listed_added = tuple(map(_shorten, added[: limits.AUDIT_NOTE_LINES]))
+    listed_removed = tuple(map(_shorten, removed[:AUDIT_NOTE_LINES]))
+    listed_added = tuple(map(_shorten, added[:AUDIT_NOTE_LINES]))
     omitted = len(removed) + len(added) - len(listed_removed) - len(listed_added)
     return Note(topic, action, name, apex, listed_removed, listed_added, omitted)
 
 
 def _shorten(line: str) -> str:
-    return line if len(line) <= limits.AUDIT_LINE_CHARS else line[: limits.AUDIT_LINE_CHARS - 1] + "…"
+    return line if len(line) <= AUDIT_LINE_CHARS else line[: AUDIT_LINE_CHARS - 1] + "…"

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from functools import cache
 from itertools import islice
-from typing import get_args
+from typing import Final, get_args
 
 from msgspec.structs import replace
 
@@ -29,6 +29,12 @@ from aspen.state.audit.purpose import PURPOSE
 from aspen.state.audit.table import AuditTable, EntryHeader, decode_entry, decode_header
 from aspen.state.ports import Proposer
 from aspen.state.store.environment import TableStore
+
+# A page ends early once its entries list this many lines.
+_AUDIT_PAGE_LINES: Final = 10_000
+
+# A search reads this many entries in one transaction.
+AUDIT_SCAN_ENTRIES: Final = 100
 
 
 class AuditFilter:
@@ -136,7 +142,7 @@ class AuditReader:
             if is_listed(header):
                 entry = present(decode_entry(value), find_notes(self._store, header), caller)
                 if selection.matches_text(entry):
-                    if len(entries) == limit or line_count >= limits.AUDIT_PAGE_LINES:
+                    if len(entries) == limit or line_count >= _AUDIT_PAGE_LINES:
                         return AuditPage(tuple(entries), next_before=header.number + 1)
                     entries.append(entry)
                     line_count += len(entry.removed) + len(entry.added)
@@ -151,7 +157,7 @@ class AuditReader:
                 table = AuditTable(self._store, txn)
                 end = table.totals().last_number + 1
                 values = table.newest_first(end if before is None else min(before, end))
-                batch = list(islice(values, limits.AUDIT_SCAN_ENTRIES))
+                batch = list(islice(values, AUDIT_SCAN_ENTRIES))
             if not batch:
                 return
             yield from batch

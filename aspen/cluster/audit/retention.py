@@ -23,6 +23,9 @@ from aspen.state.store.environment import TableStore
 
 _ADMIN_SOURCES: Final = frozenset({ChangeChannel.HTTP.value, ChangeChannel.PYTHON.value})
 
+# The leader checks the size of the log at this interval.
+_AUDIT_CHECK_MS: Final = 10_000
+
 
 class _Stored(NamedTuple):
     number: int
@@ -83,7 +86,7 @@ class AuditRetention:
     """The periodic leader task that trims the audit log."""
 
     name: Final = "audit log retention"
-    interval_ms: ClassVar[int] = limits.AUDIT_CHECK_MS
+    interval_ms: ClassVar[int] = _AUDIT_CHECK_MS
 
     def __init__(self, proposer: Proposer, store: TableStore) -> None:
         self._proposer = proposer

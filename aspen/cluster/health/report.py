@@ -20,6 +20,9 @@ from aspen.operations.problems import Severity
 
 _NOUNS: Final = {"rule": "forwarding rule"}
 
+# The details in a problem's summary have at most this length.
+_PROBLEM_DETAILS_CHARS: Final = 500
+
 
 class Code(msgspec.Struct, frozen=True):
     """A kind of problem. Reports include its wording, so a node can show the codes of a newer member."""
@@ -109,7 +112,7 @@ class Onsets:
             key = (code.name, kept.name, kept.node_id)
             dated[key] = replace(
                 kept,
-                details=kept.details[: limits.PROBLEM_DETAILS_CHARS],
+                details=kept.details[:_PROBLEM_DETAILS_CHARS],
                 since_ms=kept.since_ms or self._since_ms.get(key, now_ms),
             )
         self._since_ms = {key: observation.since_ms for key, observation in dated.items()}

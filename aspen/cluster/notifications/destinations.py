@@ -23,6 +23,9 @@ from aspen.state.settings import LmdbSettings
 
 log = structlog.get_logger("aspen.notifications")
 
+# How often a node tries to add a destination while other clients change them.
+NOTIFICATION_ADD_ATTEMPTS: Final = 8
+
 
 class StoredDestination(msgspec.Struct, frozen=True):
     id: str
@@ -81,7 +84,7 @@ class Destinations:
 
     async def add(self, url: str, service: str, name: str) -> tuple[str, StoredDestination]:
         """Store a destination unless it exists, and return it with its name. `name` may be empty."""
-        for _ in range(limits.NOTIFICATION_ADD_ATTEMPTS):
+        for _ in range(NOTIFICATION_ADD_ATTEMPTS):
             await self.proposer.barrier(Consistency.CONSISTENT)
             stored = self.settings.under(DESTINATIONS.prefix)
             existing = DESTINATIONS.decode_all(stored.items())

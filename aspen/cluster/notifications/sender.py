@@ -17,11 +17,15 @@ from typing import Final
 
 import msgspec
 
-from aspen.base import limits
 from aspen.cluster.notifications.core.messages import Message
 from aspen.cluster.notifications.core.policy import Reach
 
 NOT_INSTALLED: Final = "Apprise is missing on the node: install Aspen with the extra `notifications`"
+
+# The processes that run Apprise at once, each with about 55 MiB, and how long one may take.
+NOTIFICATION_SENDERS: Final = 2
+NOTIFICATION_SEND_MS: Final = 30_000
+
 
 _COMMAND: Final = (sys.executable, "-P", "-m", "aspen.cluster.notifications.worker")
 """`-P` keeps the working directory out of the import path."""
@@ -46,16 +50,16 @@ def is_installed() -> bool:
 
 class Sender:
     def __init__(self) -> None:
-        self._slots = asyncio.Semaphore(limits.NOTIFICATION_SENDERS)
+        self._slots = asyncio.Semaphore(NOTIFICATION_SENDERS)
 
     async def run(self, job: Job) -> Outcome:
         if not is_installed():
             return Outcome(failure=NOT_INSTALLED)
         try:
-            async with self._slots, asyncio.timeout(limits.NOTIFICATION_SEND_MS / 1_000):
+            async with self._slots, asyncio.timeout(NOTIFICATION_SEND_MS / 1_000):
                 return await _run_worker(job)
         except TimeoutError:
-            seconds = limits.NOTIFICATION_SEND_MS // 1_000
+            seconds = NOTIFICATION_SEND_MS // 1_000
             return Outcome(failure=f"Apprise didn't finish within {seconds} seconds", reach="unknown")
         except OSError as error:
             return Outcome(failure=f"Apprise couldn't be started: {error.strerror}")

@@ -16,12 +16,15 @@ import msgspec
 import requests
 from apprise.conversion import convert_between
 
-from aspen.base import limits
 from aspen.cluster.notifications import urls
 from aspen.cluster.notifications.core.messages import Message
 from aspen.cluster.notifications.core.policy import Failure
 from aspen.cluster.notifications.diagnosis import Diagnosis
 from aspen.cluster.notifications.sender import Job, Outcome
+
+# How much of `NOTIFICATION_SEND_MS` the delivery may take.
+NOTIFICATION_DELIVERY_MS: Final = 25_000
+
 
 _TEXT: Final = apprise.NotifyFormat.TEXT
 _TEXT_IS_MARKDOWN: Final = frozenset({"Discord", "Guilded", "Mattermost", "Stoat", "Zulip"})
@@ -57,7 +60,7 @@ def _deliver(service: Any, message: Message) -> Failure | None:
     sending = threading.Thread(target=send, name="delivery", daemon=True)
     with urls.listening(diagnosis, logging.DEBUG):
         sending.start()
-        sending.join(limits.NOTIFICATION_DELIVERY_MS / 1_000)
+        sending.join(NOTIFICATION_DELIVERY_MS / 1_000)
     if frame := sys._current_frames().get(sending.ident or 0):
         diagnosis.on_hanging(traceback.walk_stack(frame))
     return None if is_delivered else diagnosis.failure()

@@ -30,6 +30,9 @@ _DNS_CACHED_SUBNETS: Final = 4_096
 
 _SHAPE_BYTES: Final = 8
 
+# The maximum number of zones and parent names that the reply cache remembers. A zone counts twice.
+DNS_ZONE_LOOKUPS: Final = 24_576
+
 
 class Outcome(Enum):
     """How the last message was answered."""
@@ -241,7 +244,7 @@ class Responder:
         return self._last_shape
 
     def _groups_for(self, views: int) -> NameGroups:
-        if self._landmarks.remembered > limits.DNS_ZONE_LOOKUPS:
+        if self._landmarks.remembered > DNS_ZONE_LOOKUPS:
             self._forget_names()
         groups = self._groups.get(views)
         if groups is None:

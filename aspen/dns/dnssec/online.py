@@ -18,14 +18,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
 
-from aspen.base.limits import (
-    DNS_LABEL_BYTES,
-    DNS_NAME_BYTES,
-    DNSSEC_INCEPTION_S,
-    DNSSEC_ONLINE_PER_S,
-    DNSSEC_ONLINE_S,
-    DNSSEC_ONLINE_STEP_S,
-)
+from aspen.base.limits import DNS_LABEL_BYTES, DNS_NAME_BYTES, DNSSEC_INCEPTION_S, DNSSEC_ONLINE_PER_S
 from aspen.dns.dnssec.records import NSEC, RRSIG, nsec_rdata, rrsig_fields, signed_data
 from aspen.dns.wire.message import AAAA, CNAME, DNAME, NS, NXNAME, TXT, A
 from aspen.dns.wire.name import relative_to
@@ -41,6 +34,11 @@ if TYPE_CHECKING:  # Processes without signed origins shouldn't pay for this imp
 _DNSSEC_ONLINE_CACHE: Final = 32_768
 # That cache identifies an RRset with more records than this by its hash, instead of keeping the records.
 _DNSSEC_ONLINE_CACHE_RECORDS: Final = 16
+
+# An online signature is valid for `DNSSEC_ONLINE_S`, and is replaced after `DNSSEC_ONLINE_STEP_S`.
+DNSSEC_ONLINE_S: Final = 2 * 86_400
+DNSSEC_ONLINE_STEP_S: Final = 86_400
+
 
 _TYPES_WITHOUT_NAMES: Final = frozenset({A, AAAA, TXT})
 """Common types whose RDATA contains no names and is therefore already in canonical form."""

@@ -12,9 +12,13 @@ from typing import Annotated, Final
 
 import msgspec
 
-from aspen.base.limits import CONVERTED_JSON_VALUES, TTL_MAX_S, ZONE_FILE_ENTRY_BYTES
+from aspen.base.limits import TTL_MAX_S, ZONE_FILE_ENTRY_BYTES
 from aspen.dns.formats.rows import Item, Notice, Row, absolute
 from aspen.errors import InputError, MasterFileError
+
+# The file is held in memory, so it may contain at most this many JSON values.
+_CONVERTED_JSON_VALUES: Final = 500_000
+
 
 _OWN_KEY: Final = re.compile(r'"(?:ResourceRecordSets?|ResourceRecords|AliasTarget)"\s*:')
 _ESCAPE: Final = re.compile(r"\\(?:([0-3][0-7]{2})|.)")
@@ -118,8 +122,8 @@ def _numbered_entries(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _split_document(data: bytes) -> list[msgspec.Raw]:
-    if data.count(b",") > CONVERTED_JSON_VALUES:
-        raise MasterFileError(0, f"the JSON has more than {CONVERTED_JSON_VALUES} values")
+    if data.count(b",") > _CONVERTED_JSON_VALUES:
+        raise MasterFileError(0, f"the JSON has more than {_CONVERTED_JSON_VALUES} values")
     try:
         if data.lstrip().startswith(b"["):
             return msgspec.json.decode(data, type=list[msgspec.Raw])

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from aspen.base.limits import TSIG_KEY_NAME_CHARS, TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
+from aspen.base.limits import TSIG_KEY_RULES, TSIG_SECRET_BYTES, TSIG_SECRET_MIN_BYTES
 from aspen.dns.wire.name import name_from_text, name_to_text
 from aspen.dns.wire.tsig import ALGORITHMS, Algorithm, TsigKey
 from aspen.dns.zones.acl import stored_acl
 from aspen.dns.zones.update_rules import keys_named_by_self_rules, normalize_rule
 from aspen.errors import DnsWireError, FieldError, InputError, Message
 from aspen.operations.zone_data import ZoneSettings
+
+# The maximum length of a key's name.
+TSIG_KEY_NAME_CHARS: Final = 253
+
 
 SHORT_SECRET_WARNING: Final = (
     f"the secret is shorter than {TSIG_SECRET_MIN_BYTES} bytes, so someone who captures a signed message may "

@@ -22,7 +22,6 @@ from typing import Final
 import lmdb
 import structlog
 
-from aspen.base import limits
 from aspen.base.limits import ADMIN_DENIALS_LOGGED
 from aspen.errors import ConfigError, HttpError, NotReady, StorageError
 from aspen.http.server.exchange import Exchange, Request
@@ -33,6 +32,10 @@ from aspen.http.server.sso import SsoHeaders, User
 from aspen.operations import API_KEY, Operation, Permission
 
 log = structlog.get_logger("aspen.http")
+
+# The tokens of running requests are revalidated at this interval.
+TOKEN_CHECK_S: float = 1.0  # not `Final`, because tests change it
+
 
 _HOST_CACHE_SIZE: Final = 64
 _PORT: Final = re.compile(r":[0-9]*$")
@@ -190,7 +193,7 @@ class AdminGuard:
         self._running_requests.pop(exchange, None)
 
     def _start_timer(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(limits.TOKEN_CHECK_S, self._revalidate_tokens)
+        self._timer = asyncio.get_running_loop().call_later(TOKEN_CHECK_S, self._revalidate_tokens)
 
     def _revalidate_tokens(self) -> None:
         """Abort running requests whose token has been revoked or replaced, or has expired."""

@@ -32,6 +32,13 @@ _HTTP2_UNSENT_STREAM_SHARE: Final = 1 / 8
 SERVER_NAME: Final = "aspen"
 _SWEEPS_PER_DEADLINE: Final = 5
 
+# The body of a rejected request is drained within these limits, so that the client receives the response.
+_HTTP_DISCARD_BYTES: Final = 262_144
+HTTP_DISCARD_MS: Final = 1_000
+
+# A stream sends a heartbeat after this long without an event.
+HTTP_HEARTBEAT_MS: Final = 15_000
+
 
 @dataclass(frozen=True, slots=True)
 class HttpLimits:
@@ -48,10 +55,10 @@ class HttpLimits:
     body_ms: int = defaults.HTTP_BODY_MS
     send_ms: int = defaults.HTTP_SEND_MS
     keepalive_ms: int = defaults.HTTP_KEEPALIVE_MS
-    discard_ms: int = defaults.HTTP_DISCARD_MS
-    discard_bytes: int = defaults.HTTP_DISCARD_BYTES
+    discard_ms: int = HTTP_DISCARD_MS
+    discard_bytes: int = _HTTP_DISCARD_BYTES
     streams: int = defaults.HTTP_STREAMS
-    heartbeat_ms: int = defaults.HTTP_HEARTBEAT_MS
+    heartbeat_ms: int = HTTP_HEARTBEAT_MS
     response_budget_bytes: int = defaults.RESPONSE_BUDGET_MIN_BYTES
     """All listeners of a node share this limit."""
 

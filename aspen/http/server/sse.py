@@ -31,7 +31,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import HTTP_STREAM_RETRY_MS, WATCHER_WAKE_BATCH
+from aspen.base.limits import HTTP_STREAM_RETRY_MS
 from aspen.base.tasks import Pace
 from aspen.errors import AspenError, HttpError, InvariantViolation
 from aspen.http.server.errors import error_response
@@ -47,6 +47,10 @@ log = structlog.get_logger("aspen.http")
 
 # Heartbeat interval for a half-closed client, to detect quickly whether it has disconnected.
 _HTTP_HALF_CLOSED_HEARTBEAT_MS: Final = 250
+
+# After a change, watchers are notified in batches of this size, yielding to the event loop in between.
+WATCHER_WAKE_BATCH: Final = 32
+
 
 _MAX_EVENT_ID_DIGITS: Final = 19
 _HEADERS: Final = {

@@ -30,6 +30,13 @@ _QUERY_START_SPREAD_S: Final = 30
 # A watch keeps this many queries for a client that reads slowly.
 QUERY_WATCH_UNREAD: Final = 2_000
 
+# The pause between two polls of a watch.
+QUERY_POLL_PAUSE_MS: Final = 100
+
+# At this interval, a watch retries the members that are left out, and looks for new ones.
+QUERY_WATCH_RETRY_MS: Final = 1_000
+
+
 Members = Mapping[int, str]
 """The names of members, by node ID."""
 
@@ -132,7 +139,7 @@ class ClusterWatch:
     async def next_event(self) -> QueryEvent:
         """Wait for queries, or for a change in a member's state. The first call returns at once."""
         self._follow_membership()
-        while not await wait_at_most(self._has_news.wait(), limits.QUERY_WATCH_RETRY_MS):
+        while not await wait_at_most(self._has_news.wait(), QUERY_WATCH_RETRY_MS):
             self._follow_membership()
         queries = tuple(sorted(self._queries, key=attrgetter("time_ms")))
         event = msgspec.structs.replace(
@@ -159,7 +166,7 @@ class ClusterWatch:
     async def _follow(self, node_id: int) -> None:
         while True:
             self._set_absence(node_id, await self._poll_until_absent(node_id))
-            await asyncio.sleep(limits.QUERY_WATCH_RETRY_MS / 1_000)
+            await asyncio.sleep(QUERY_WATCH_RETRY_MS / 1_000)
 
     async def _poll_until_absent(self, node_id: int) -> Absence:
         exchange = self._exchange
@@ -170,7 +177,7 @@ class ClusterWatch:
             while isinstance(answer, Batch):
                 self._set_absence(node_id, None)
                 self._add(node_id, answer)
-                await asyncio.sleep(limits.QUERY_POLL_PAUSE_MS / 1_000)
+                await asyncio.sleep(QUERY_POLL_PAUSE_MS / 1_000)
                 answer = await exchange.ask(node_id, PollWatch(watch_id), Batch)
             return answer
         finally:

@@ -27,6 +27,15 @@ from aspen.nameserver.queries.watches import Watch
 
 log = structlog.get_logger("aspen.queries")
 
+# The maximum number of rows in each ranking that a node contributes to a summary.
+QUERY_SUMMARY_ROWS: Final = 5_000
+
+# A member holds the poll of a watch for this long if nothing matches.
+QUERY_POLL_WAIT_MS: Final = 500
+
+# A member discards a watch that hasn't been polled for this long.
+QUERY_WATCH_EXPIRY_MS: Final = 10_000
+
 
 class Summarize(msgspec.Struct, frozen=True, tag="summarize"):
     window: Window
@@ -107,7 +116,7 @@ class Responder:
             # The recorder builds one summary at a time. Each reader gets only one place in its queue, so
             # that a reader's backlog doesn't make the requests of others time out.
             async with self._turns.setdefault(question.reader, asyncio.Lock()):
-                return await recorder.summary(question.window, question.selection, limits.QUERY_SUMMARY_ROWS)
+                return await recorder.summary(question.window, question.selection, QUERY_SUMMARY_ROWS)
 
     def _open_watch(self, recorder: QueryRecorder, question: OpenWatch) -> None:
         self.close_watch(question.watch_id)
@@ -124,13 +133,13 @@ class Responder:
         self._expiries[watch_id].cancel()
         self._expire_later(watch_id)
         try:
-            async with asyncio.timeout(limits.QUERY_POLL_WAIT_MS / 1_000):
+            async with asyncio.timeout(QUERY_POLL_WAIT_MS / 1_000):
                 return await watch.next_batch()
         except TimeoutError:
             return Batch()
 
     def _expire_later(self, watch_id: int) -> None:
-        delay_s = limits.QUERY_WATCH_EXPIRY_MS / 1_000
+        delay_s = QUERY_WATCH_EXPIRY_MS / 1_000
         self._expiries[watch_id] = asyncio.get_running_loop().call_later(delay_s, self.close_watch, watch_id)
 
     def close_watch(self, watch_id: int) -> None:

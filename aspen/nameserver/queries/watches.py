@@ -39,6 +39,13 @@ from aspen.state.zones.reader import LmdbZones
 # The maximum number of entries that a watch returns at once.
 _QUERY_WATCH_BATCH: Final = 100
 
+# A watch shows up to this many records of an answer.
+_QUERY_WATCH_ANSWERS: Final = 4
+
+# The room for the names of zones and views in a watch's filter. Beyond it, only the node process checks them.
+QUERY_FILTER_BYTES: Final = 4_096
+
+
 _QUERY_ONLY_TYPES: Final[tuple[int, ...]] = (0, OPT, *range(128, 256))
 _QUOTED_CHARS: Final = 60
 _ANSWER_CHARS: Final = 256
@@ -195,7 +202,7 @@ class Watch:
                         break
                 if record.rrtype == RRSIG != sample.qtype:
                     continue
-                if len(answers) == limits.QUERY_WATCH_ANSWERS:
+                if len(answers) == _QUERY_WATCH_ANSWERS:
                     return answers, True
                 data = format_rdata(record.rrtype, uncompressed_rdata(match.reply_start, record))
                 ellipsis = "..." if len(data) > _ANSWER_CHARS else ""
@@ -210,7 +217,7 @@ class Watch:
         names = [selection.zone] if selection.zone else [grant.zone for grant in selection.grants or ()]
         apexes = tuple(map(name_from_text, names))
         views = self._required_views()
-        room = limits.QUERY_FILTER_BYTES - _size(*apexes, *views)
+        room = QUERY_FILTER_BYTES - _size(*apexes, *views)
         if room < 0:
             return self._filter
         children = {}

@@ -46,6 +46,13 @@ _SRV_FIXED_BYTES: Final = 6  # priority, weight, port
 _SRV_PORT_OFFSET: Final = 4
 _ORIGIN_HINT: Final = "check that iroh.dns_discovery_origin matches the DNS server's origin"
 
+# While a node is missing, the polling interval doubles from the minimum to the maximum.
+LOOKUP_MIN_MS: Final = 1_000
+LOOKUP_MAX_MS: Final = 15_000
+
+# A bootstrap host's name is reported as unresolved if the resolver is silent for this long.
+LOOKUP_OVERDUE_MS: Final = 4_000
+
 
 def read_nodes(message: bytes) -> list[Peer]:
     """Return the nodes listed in the TXT answers of a valid DNS message."""
@@ -157,7 +164,7 @@ async def poll_sources(
 async def _poll_source(
     name: str, poll: PollSource, has_missing_nodes: Callable[[], bool], on_new_address: Callable[[], None]
 ) -> None:
-    backoff_ms = limits.LOOKUP_MIN_MS
+    backoff_ms = LOOKUP_MIN_MS
     is_failing = False
     while True:
         try:
@@ -176,9 +183,9 @@ async def _poll_source(
             log_internal_error(log, "address_source_failed", source=name)
         if has_missing_nodes():
             await asyncio.sleep(backoff_ms * random.uniform(0.75, 1.25) / 1_000)  # noqa: S311  only jitter
-            backoff_ms = min(2 * backoff_ms, limits.LOOKUP_MAX_MS)
+            backoff_ms = min(2 * backoff_ms, LOOKUP_MAX_MS)
             continue
-        backoff_ms = limits.LOOKUP_MIN_MS
+        backoff_ms = LOOKUP_MIN_MS
         waited_s = 0.0
         while waited_s < limits.LOOKUP_REFRESH_MS / 1_000 and not has_missing_nodes():
             await asyncio.sleep(_MISSING_CHECK_S)
@@ -221,7 +228,7 @@ class BootstrapHosts:
         record = partial(self._endpoint.address_book.record_host, host, source)
         # A silent resolver is reported early, but its answer is still used if one arrives.
         overdue = asyncio.get_running_loop().call_later(
-            limits.LOOKUP_OVERDUE_MS / 1_000, record, {host: Outcome.UNRESOLVED}
+            LOOKUP_OVERDUE_MS / 1_000, record, {host: Outcome.UNRESOLVED}
         )
         try:
             resolved = await udp.resolve(self._endpoint.bound_address, host)

@@ -31,7 +31,6 @@ from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from aspen.base.internal_errors import log_internal_error
-from aspen.base.limits import MDNS_REFRESH_MS, MDNS_STARTUP_MS
 from aspen.base.tasks import Tasks, start_task
 from aspen.base.z32 import decode_key, encode_key
 from aspen.errors import IdentityError
@@ -51,6 +50,14 @@ _MDNS_LOOKUP_MS: Final = 3_000
 _MDNS_QUERY_MS: Final = 500
 # After multicast DNS fails on a link, it is retried after this delay.
 _MDNS_RETRY_MS: Final = 30_000
+
+# A node checks its own addresses for changes at this interval.
+MDNS_REFRESH_MS: Final = 5_000
+
+# The zeroconf library sends four queries by itself during this startup period. Aspen's own queries start
+# when the period ends.
+MDNS_STARTUP_MS: Final = 15_000
+
 
 SERVICE: Final = "_aspen._udp.local."
 SOURCE: Final = "mdns"

@@ -29,6 +29,9 @@ log = structlog.get_logger("aspen.discovery")
 
 DEFAULT_PKARR_RELAY: Final = "https://dns.iroh.link/pkarr"
 
+# The configuration may list at most this many DNS discovery origins.
+_DNS_DISCOVERY_ORIGINS: Final = 8
+
 
 @dataclass(eq=False, kw_only=True)
 class Sources:
@@ -160,4 +163,4 @@ def _discovery_origins(config: ClusterBootstrapConfig, host: str) -> tuple[str, 
     origins = list(config.dns_server.all_origins)
     if not is_address(host):
         origins.append(host)  # The server's host name may itself be an origin.
-    return tuple(dict.fromkeys(origins))[: limits.DNS_DISCOVERY_ORIGINS]
+    return tuple(dict.fromkeys(origins))[:_DNS_DISCOVERY_ORIGINS]

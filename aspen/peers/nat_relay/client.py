@@ -37,6 +37,12 @@ _RELAY_PEER_ABSENT_MS: Final = 10_000
 # A client remembers such reports for at most this many peers.
 _RELAY_ABSENT_PEERS: Final = 1_024
 
+# The backoff for reconnecting to a NAT relay stays in this range. The maximum is kept low, so that a client
+# reconnects before its relayed QUIC connections time out.
+_RELAY_RECONNECT_MIN_MS: Final = 100
+RELAY_RECONNECT_MAX_MS: Final = 3_000
+
+
 Receive = Callable[[bytes, bytes], None]
 """A callback that takes the sender's endpoint ID and the datagram."""
 
@@ -121,11 +127,11 @@ class RelayClient:
 
     def _backoff_s(self, failures: int, code: str) -> float:
         """Return an exponential backoff with full jitter, so that clients do not reconnect in lockstep."""
-        ceiling_ms = limits.RELAY_RECONNECT_MAX_MS
+        ceiling_ms = RELAY_RECONNECT_MAX_MS
         if code not in _PERSISTENT_REFUSALS:
             exponent = min(failures, _MAX_BACKOFF_EXPONENT)
-            ceiling_ms = min(ceiling_ms, limits.RELAY_RECONNECT_MIN_MS << exponent)
-        return (limits.RELAY_RECONNECT_MIN_MS + ceiling_ms * random.random()) / 1000  # noqa: S311  jitter
+            ceiling_ms = min(ceiling_ms, _RELAY_RECONNECT_MIN_MS << exponent)
+        return (_RELAY_RECONNECT_MIN_MS + ceiling_ms * random.random()) / 1000  # noqa: S311  jitter
 
     async def _connect(self, session: aiohttp.ClientSession) -> NoReturn:
         """Connect and receive frames until the connection fails. This always ends by raising."""

@@ -62,6 +62,14 @@ SIGNATURE_BYTES: Final = 64
 MAC_BYTES: Final = 32
 NO_MAC: Final = bytes(MAC_BYTES)
 
+# The largest datagram that a NAT relay forwards. It is the largest QUIC datagram that fits in an Ethernet
+# frame. Aspen itself sends datagrams of at most 1,200 bytes.
+RELAY_DATAGRAM_BYTES: Final = 1_452
+
+# Each client may exceed `RELAY_DATAGRAMS_PER_S` in a burst of this many datagrams.
+_RELAY_DATAGRAMS_BURST: Final = 4_000
+
+
 TOKEN_BYTES: Final = 16
 PROBE_MAGIC: Final = b"\x00aspen relay probe\x00"
 """The prefix of the token in a client's UDP probe. A probe cannot be confused with a QUIC packet, whose first
@@ -182,9 +190,9 @@ def decode_frame(data_untrusted: bytes) -> Frame:
         size = len(data_untrusted) - _PAYLOAD_OFFSET
         if size < 1:
             raise RelayError("malformed", "the datagram has no payload")
-        if size > limits.RELAY_DATAGRAM_BYTES:
+        if size > RELAY_DATAGRAM_BYTES:
             raise RelayError(
-                "too_large", f"a datagram of {size} bytes exceeds the limit of {limits.RELAY_DATAGRAM_BYTES}"
+                "too_large", f"a datagram of {size} bytes exceeds the limit of {RELAY_DATAGRAM_BYTES}"
             )
         return Datagram(data_untrusted[1:_PAYLOAD_OFFSET], data_untrusted[_PAYLOAD_OFFSET:])
     has_version = kind in (_CHALLENGE, _PROOF, _WELCOME) and len(data_untrusted) > 1
@@ -367,7 +375,7 @@ class RelayLimits(NamedTuple):
 
     clients: int = limits.RELAY_CLIENTS
     queue_bytes: int = limits.RELAY_QUEUE_BYTES
-    datagrams: Rate = Rate(limits.RELAY_DATAGRAMS_PER_S, limits.RELAY_DATAGRAMS_BURST)
+    datagrams: Rate = Rate(limits.RELAY_DATAGRAMS_PER_S, _RELAY_DATAGRAMS_BURST)
     bytes_: Rate = Rate(limits.RELAY_BYTES_PER_S, limits.RELAY_BYTES_BURST)
 
 

@@ -25,6 +25,10 @@ _DHT_NODE_BUSY_QUERIES: Final = 3
 # The queries to this many nodes are counted.
 _DHT_PACED_NODES: Final = 8_192
 
+# Publications leave this much of `DHT_NODE_BURST` to other lookups.
+DHT_NODE_RESERVE: Final = 4
+
+
 _ROUND_TRIP_GAIN: Final = 1 / 16
 """The weight of a new sample in the average round-trip time."""
 
@@ -63,7 +67,7 @@ class Contacts:
 
     def claim_query(self, address: Address, now_s: float, *, is_urgent: bool) -> bool:
         """Take a token for one query to a node. Return False if the query has to wait."""
-        burst = limits.DHT_NODE_BURST - (0 if is_urgent else limits.DHT_NODE_RESERVE)
+        burst = limits.DHT_NODE_BURST - (0 if is_urgent else DHT_NODE_RESERVE)
         interval_s = 1 / limits.DHT_NODE_QUERIES_PER_S
         refilled_at_s = max(self._refilled_at_s.get(address, now_s), now_s) + interval_s
         if refilled_at_s > now_s + burst * interval_s:

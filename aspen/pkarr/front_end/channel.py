@@ -24,7 +24,6 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from aspen.base import limits
 from aspen.pkarr.front_end.messages import SocketCredit, WithSocket
 
 log = structlog.get_logger("aspen.front_end")
@@ -34,8 +33,16 @@ _FRONT_END_READ_DATAGRAMS: Final = 8
 # If the kernel allows no more sockets in transit, the sender tries again at this interval.
 _FRONT_END_RETRY_MS: Final = 20
 
+# No message is added to a datagram that has reached this size or this number of sockets.
+FRONT_END_BATCH_BYTES: Final = 65_536
+_FRONT_END_BATCH_SOCKETS: Final = 64
+
+# The maximum size of a datagram. The largest ones contain a certificate chain.
+FRONT_END_DATAGRAM_BYTES: Final = 393_216
+
+
 _DESCRIPTOR_BYTES: Final = 4
-_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(limits.FRONT_END_BATCH_SOCKETS * _DESCRIPTOR_BYTES)
+_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_FRONT_END_BATCH_SOCKETS * _DESCRIPTOR_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -46,10 +53,7 @@ class _Datagram:
         self.sockets: list[socket.socket] = []
 
     def is_full(self) -> bool:
-        return (
-            self.size_bytes >= limits.FRONT_END_BATCH_BYTES
-            or len(self.sockets) >= limits.FRONT_END_BATCH_SOCKETS
-        )
+        return self.size_bytes >= FRONT_END_BATCH_BYTES or len(self.sockets) >= _FRONT_END_BATCH_SOCKETS
 
     def close_sockets(self) -> None:
         for sock in self.sockets:
@@ -73,7 +77,7 @@ class Channel:
         self._on_message = on_message
         self._on_congestion = on_congestion
         self._loop = asyncio.get_running_loop()
-        self._buffer = memoryview(bytearray(limits.FRONT_END_DATAGRAM_BYTES))
+        self._buffer = memoryview(bytearray(FRONT_END_DATAGRAM_BYTES))
         self._unsent: deque[_Datagram] = deque()
         self._is_open = True
         self._is_awaiting_room = False
@@ -81,12 +85,12 @@ class Channel:
         self._has_logged_delay = False
         self._sockets_in_transit = 0
         self._sockets_to_credit = 0
-        self.socket_window = limits.FRONT_END_BATCH_SOCKETS
+        self.socket_window = _FRONT_END_BATCH_SOCKETS
         """Both ends must set the same value before they send a socket."""
         self.is_congested = False
         self.closed = asyncio.Event()
         sock.setblocking(False)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.FRONT_END_DATAGRAM_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, FRONT_END_DATAGRAM_BYTES)
         self._loop.add_reader(sock.fileno(), self._receive)
 
     def send(self, message: object, sock: socket.socket | None = None) -> None:

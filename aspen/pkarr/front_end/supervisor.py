@@ -37,6 +37,16 @@ _FRONT_END_EXIT_MS: Final = 200
 # A poll lowers the workers' limit per client for at most this many clients.
 _FRONT_END_POLL_CLIENTS: Final = 1_024
 
+# A worker is replaced if it hasn't started after this many poll intervals, or leaves this many polls
+# unanswered.
+FRONT_END_START_POLLS: Final = 60
+FRONT_END_SILENT_POLLS: Final = 10
+
+# The delay before a worker is replaced doubles from the minimum to the maximum while it keeps failing.
+_FRONT_END_RESTART_MIN_MS: Final = 100
+FRONT_END_RESTART_MAX_MS: Final = 30_000
+
+
 _WORKERS_ACCEPT: Final = "the workers accept"
 _COMMAND: Final = (sys.executable, "-P", "-m", "aspen.pkarr.front_end")
 """`-P` keeps the working directory out of the import path."""
@@ -104,7 +114,7 @@ class Supervisor:
 
     async def _keep_running(self, index: int) -> None:
         """Replace a worker whenever it ends, with exponential backoff if it keeps ending early."""
-        delay_ms = limits.FRONT_END_RESTART_MIN_MS
+        delay_ms = _FRONT_END_RESTART_MIN_MS
         while not self._stopping.is_set():
             started_s = time.monotonic()
             try:
@@ -113,10 +123,10 @@ class Supervisor:
                 log.error("put_worker_cannot_start", worker=index, error=str(error))
             self.failures += 1
             self.failed_at_s = time.monotonic()
-            if self.failed_at_s - started_s > limits.FRONT_END_RESTART_MAX_MS / 1_000:
-                delay_ms = limits.FRONT_END_RESTART_MIN_MS
+            if self.failed_at_s - started_s > FRONT_END_RESTART_MAX_MS / 1_000:
+                delay_ms = _FRONT_END_RESTART_MIN_MS
             await _wait_for_all([self._stopping], delay_ms)
-            delay_ms = min(2 * delay_ms, limits.FRONT_END_RESTART_MAX_MS)
+            delay_ms = min(2 * delay_ms, FRONT_END_RESTART_MAX_MS)
 
     async def _run(self, index: int) -> None:
         """Run one worker process until it exits or hangs."""
@@ -145,7 +155,7 @@ class Supervisor:
         Counting polls instead of seconds keeps a pause of the node itself from being held against the worker.
         """
         while not link.channel.closed.is_set():
-            allowed = limits.FRONT_END_START_POLLS if link.report is None else limits.FRONT_END_SILENT_POLLS
+            allowed = FRONT_END_START_POLLS if link.report is None else FRONT_END_SILENT_POLLS
             if link.silent_polls >= allowed:
                 return
             link.silent_polls += 1

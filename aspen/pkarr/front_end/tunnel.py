@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Final
 
 import structlog
 
@@ -21,6 +21,9 @@ from aspen.pkarr.front_end.channel import Channel
 from aspen.pkarr.front_end.messages import Close, Credit, Data, TunnelMessage
 
 log = structlog.get_logger("aspen.front_end")
+
+# The flow-control window for each direction of a tunnel.
+FRONT_END_WINDOW_BYTES: Final = 65_536
 
 
 class Tunnels:
@@ -57,8 +60,8 @@ class Tunnel(asyncio.Transport):
         """The data that the protocol has received, and for which the other end has had no credit yet."""
         self._is_reading = True
         self._unsent = bytearray()
-        self._window_bytes = limits.FRONT_END_WINDOW_BYTES
-        self._high_water_bytes = limits.FRONT_END_WINDOW_BYTES
+        self._window_bytes = FRONT_END_WINDOW_BYTES
+        self._high_water_bytes = FRONT_END_WINDOW_BYTES
         self._is_writing_paused = False
         self._is_eof_due = False
         self._is_closing = False
@@ -114,7 +117,7 @@ class Tunnel(asyncio.Transport):
         if self._eof_received and self._wants_data():
             self._call(self._protocol.eof_received)
             self.close()  # The node's protocols don't keep a TLS connection half-open.
-        if self._consumed_bytes >= limits.FRONT_END_WINDOW_BYTES // 2:
+        if self._consumed_bytes >= FRONT_END_WINDOW_BYTES // 2:
             self._channel.send(Credit(self._id, self._consumed_bytes))
             self._consumed_bytes = 0
 
@@ -123,7 +126,7 @@ class Tunnel(asyncio.Transport):
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         if low:
             raise ValueError("the low-water mark of this transport is always 0")
-        self._high_water_bytes = limits.FRONT_END_WINDOW_BYTES if high is None else high
+        self._high_water_bytes = FRONT_END_WINDOW_BYTES if high is None else high
 
     def get_write_buffer_size(self) -> int:
         return len(self._unsent)

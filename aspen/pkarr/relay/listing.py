@@ -30,6 +30,9 @@ from aspen.state.ports import Proposer
 _PKARR_LIST_RECORDS: Final = 6
 _PKARR_LIST_RECORD_CHARS: Final = 200
 
+# The listing reads this many rows in one step, between which other requests are served.
+PKARR_LIST_SLICE: Final = 32
+
 
 class _Filter:
     def __init__(self, query: Mapping[str, Any]) -> None:
@@ -71,7 +74,7 @@ class PacketListing:
         pace = Pace()
         while True:
             with pace:
-                records = self._packets.records(after, limits.PKARR_LIST_SLICE)
+                records = self._packets.records(after, PKARR_LIST_SLICE)
                 if not records:
                     return PacketPage(tuple(found), None, scanned)
                 for record in records:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from aspen.base import limits
+from typing import Final
+
+# Re-signed packets whose records are unchanged are collected and written at this interval.
+PKARR_RENEWAL_BATCH_MS: Final = 500
 
 
 class RenewalDelay:
@@ -26,6 +29,6 @@ class RenewalDelay:
         wall clock reaches a multiple of that interval, which is the same moment on all nodes. Otherwise,
         there is no delay.
         """
-        is_isolated = now_ms - self._last_ms >= limits.PKARR_RENEWAL_BATCH_MS
+        is_isolated = now_ms - self._last_ms >= PKARR_RENEWAL_BATCH_MS
         self._last_ms = now_ms
-        return 0 if is_isolated else -now_ms % limits.PKARR_RENEWAL_BATCH_MS
+        return 0 if is_isolated else -now_ms % PKARR_RENEWAL_BATCH_MS

@@ -43,6 +43,10 @@ from aspen.state.packets.overdue import Choice
 from aspen.state.packets.table import LmdbPackets, PacketRecord, answer_ttls, cache_ms
 from aspen.state.ports import Consistency, Proposer, require_data
 
+# `PUT /{key}` responds within this time, because pkarr's clients time out after two seconds.
+DHT_REPORT_MS: int = 1_500  # not `Final`, because tests change it
+
+
 _KEY_LIKE_CHARS: Final = 40
 """A single path segment is treated as a key if it is at least this long."""
 _SOURCE_HEADER: Final = "Aspen-Source"
@@ -116,7 +120,7 @@ class Relay:
         pkarr's relay treats a count of 0 as an error. Aspen doesn't, because the cluster has stored the
         packet and serves it.
         """
-        deadline_s = time.monotonic() + limits.DHT_REPORT_MS / 1_000
+        deadline_s = time.monotonic() + DHT_REPORT_MS / 1_000
         stored = self._accept(call, key_untrusted)
         network = self._network
         if network is None or not network.publishes:

@@ -13,9 +13,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Any
+from typing import Any, Final
 
-from aspen.base.limits import PKARR_WATCH_BATCH
 from aspen.base.z32 import encode_key
 from aspen.errors import HttpError
 from aspen.http.server.reply import Response
@@ -28,6 +27,9 @@ from aspen.pkarr.relay.access import RelayAccess
 from aspen.pkarr.relay.publish_policy import PublishPolicy
 from aspen.state.packets.events import LmdbPacketEvents, PacketEvent, PacketEventKind
 from aspen.state.ports import Proposer, require_data
+
+# A watch reads this many events before it yields to the event loop.
+PKARR_WATCH_BATCH: Final = 1_000
 
 
 class PacketWatch:

@@ -23,10 +23,14 @@ publish its feature level.
 
 from __future__ import annotations
 
-from aspen.base import limits
+from typing import Final
+
 from aspen.raft.core.log import entries_bytes
 from aspen.raft.core.messages import EntryKind, Message, MessageType
 from aspen.raft.core.ports import REQUEST_ID_BYTES
+
+# While a leader hands over leadership, it holds forwarded proposals up to this total size.
+RAFT_HELD_BYTES: Final = 64 * 1_048_576
 
 
 def is_bound(proposal: Message) -> bool:
@@ -61,7 +65,7 @@ class HeldProposals:
     def add(self, proposal: Message) -> bool:
         """Hold a proposal. Return False if there is no room for it."""
         size_bytes = self._size_bytes + entries_bytes(proposal.entries)
-        if size_bytes > limits.RAFT_HELD_BYTES:
+        if size_bytes > RAFT_HELD_BYTES:
             return False
         self.messages.append(proposal)
         self._size_bytes = size_bytes

@@ -36,6 +36,14 @@ RAFT_READ_RETRY_MS: Final = 500
 
 _COUNTER_BYTES: Final = 8
 
+# Proposals are batched into one message until it has this many, or has reached this size.
+RAFT_PROPOSAL_BATCH: Final = 512
+RAFT_PROPOSAL_BATCH_BYTES: Final = 2 * 1_048_576
+
+# A write that has waited this long for a leader is proposed only if its client is still connected.
+RAFT_CLIENT_RECHECK_MS: Final = 100
+
+
 _ROUNDS_IN_EXTRA_WAIT: Final = 4
 """A long election timeout implies a slow network, so each ReadIndex round gets a share of the extra time."""
 
@@ -139,7 +147,7 @@ class PendingProposals:
     def take(self, now_s: float) -> Batch:
         """Dequeue the next batch to propose, oldest first. Abandoned proposals are failed and left out."""
         batch = self._oldest()
-        cutoff_s = now_s - limits.RAFT_CLIENT_RECHECK_MS / 1000
+        cutoff_s = now_s - RAFT_CLIENT_RECHECK_MS / 1000
         abandoned = [request_id for request_id, _ in batch if self._is_abandoned(request_id, cutoff_s)]
         if not abandoned:
             return batch
@@ -165,10 +173,10 @@ class PendingProposals:
         """Dequeue the oldest commands, as many as fit in one message."""
         batch = []
         size_bytes = 0
-        for request_id, command in islice(self.waiting.items(), limits.RAFT_PROPOSAL_BATCH):
+        for request_id, command in islice(self.waiting.items(), RAFT_PROPOSAL_BATCH):
             batch.append((request_id, command))
             size_bytes += len(command)
-            if size_bytes >= limits.RAFT_PROPOSAL_BATCH_BYTES:
+            if size_bytes >= RAFT_PROPOSAL_BATCH_BYTES:
                 break
         for request_id, _ in batch:
             del self.waiting[request_id]

@@ -41,6 +41,13 @@ RAFT_UNCOMMITTED_BYTES: Final = 64 * 1_048_576
 _ROUND_BYTES: Final = 8
 _ROUNDS_REMEMBERED: Final = 64
 
+# Target size of the entries in one append message. A larger entry is sent alone.
+RAFT_MESSAGE_BYTES: Final = 1_048_576
+
+# The flow control window: the unacknowledged appends that the leader may have in flight to one follower.
+_RAFT_INFLIGHT_MESSAGES: Final = 256
+RAFT_INFLIGHT_BYTES: Final = 16 * 1_048_576
+
 
 class ReadState(msgspec.Struct, frozen=True, gc=False):
     """A read may be served once this node has applied `index`."""
@@ -160,11 +167,11 @@ class RaftConfig:
     apply_in_order: bool = False
     """Set this if the storage always completes earlier appends before it applies entries. Committed entries
     can then be returned for applying before they are durable on this node."""
-    max_message_bytes: int = limits.RAFT_MESSAGE_BYTES
+    max_message_bytes: int = RAFT_MESSAGE_BYTES
     max_committed_bytes_per_ready: int = limits.RAFT_COMMITTED_BYTES_PER_READY
     max_uncommitted_bytes: int = RAFT_UNCOMMITTED_BYTES
-    max_inflight_messages: int = limits.RAFT_INFLIGHT_MESSAGES
-    max_inflight_bytes: int = limits.RAFT_INFLIGHT_BYTES
+    max_inflight_messages: int = _RAFT_INFLIGHT_MESSAGES
+    max_inflight_bytes: int = RAFT_INFLIGHT_BYTES
     check_quorum: bool = False
     """Step down if no quorum has responded within an election timeout, and ignore vote requests while the
     leader is alive (thesis §6.2)."""

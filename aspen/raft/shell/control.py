@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from aspen.base.limits import CONTROL_BACKOFF_MAX_MS, CONTROL_BACKOFF_MIN_MS, CONTROL_MS, CONTROL_POLL_MS
+from aspen.base.limits import CONTROL_BACKOFF_MAX_MS, CONTROL_MS, CONTROL_POLL_MS
 from aspen.errors import (
     NOT_INITIALIZED,
     ControlPlaneError,
@@ -52,6 +52,10 @@ from aspen.raft.core.roster import Roster
 from aspen.raft.shell.member import ClusterMember
 
 log = structlog.get_logger("aspen.raft")
+
+# A rejected membership change is retried with exponential backoff, starting at this delay.
+_CONTROL_BACKOFF_MIN_MS: Final = 20
+
 
 _TRANSFER_REQUESTS_PER_TIMEOUT: Final = 4
 """A leadership transfer is attempted for one election timeout, during which this many requests are sent."""
@@ -206,7 +210,7 @@ class MembershipControl:
             # Check this only after an attempt, because the leader may reach a member that this node can't.
             if to in self.unreachable_members():
                 raise ControlPlaneError.Timeout(f"node {to} did not take over: it is unreachable")
-            await self.member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
+            await self.member.sleep_ms(_CONTROL_BACKOFF_MIN_MS)
             if self.member.driver.now_ms() >= deadline:
                 leader_id = self.member.leader_id
                 leader = f"node {leader_id} is the leader" if leader_id else "no leader is known"
@@ -222,7 +226,7 @@ class MembershipControl:
         member = self.member
         self._check_bootstrapped()
         deadline = member.driver.now_ms() + timeout_ms
-        backoff_ms = CONTROL_BACKOFF_MIN_MS
+        backoff_ms = _CONTROL_BACKOFF_MIN_MS
         is_proposed = False
 
         async def before_proposing(removes_self: bool) -> None:
@@ -357,7 +361,7 @@ class MembershipControl:
                     raise ControlPlaneError.Failed("this node was removed from the cluster") from None
                 if member.driver.now_ms() >= deadline:
                     raise ControlPlaneError.Timeout(f"nothing was changed: {error}") from None
-                await member.sleep_ms(CONTROL_BACKOFF_MIN_MS)
+                await member.sleep_ms(_CONTROL_BACKOFF_MIN_MS)
 
     def _extend_deadline(self, deadline: int) -> int:
         """Return the later of `deadline` and one election timeout from now, so that a step can finish."""

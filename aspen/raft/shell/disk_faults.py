@@ -24,6 +24,14 @@ from aspen.raft.shell.writer import StoreWriter
 
 log = structlog.get_logger("aspen.raft")
 
+# The disk counts as stalled when a write or fsync takes `_DISK_STALL_ELECTIONS` times the minimum election
+# timeout, or `DISK_STALL_MIN_MS` if that is longer.
+_DISK_STALL_ELECTIONS: Final = 3
+DISK_STALL_MIN_MS: Final = 2_000
+
+# A member with a disk fault reports it to the other members at this interval.
+DISK_REPORT_MS: Final = 1_000
+
 
 class DiskFault(StrEnum):
     FULL = "full"
@@ -49,7 +57,7 @@ class StallDetector:
         self._driver = driver
         self._writer = writer
         election_ms = driver.raw.raft.config.election_ticks * tick_ms
-        stall_ms = max(limits.DISK_STALL_ELECTIONS * election_ms, limits.DISK_STALL_MIN_MS)
+        stall_ms = max(_DISK_STALL_ELECTIONS * election_ms, DISK_STALL_MIN_MS)
         self._stall_ticks = stall_ms / tick_ms
         self._wait_id = 0
         self._waited_ticks = 0
@@ -96,7 +104,7 @@ class DiskFaults:
         fault = self.own_fault()
         if fault is None:
             self._healthy_at_ms = now_ms
-        is_repeat_due = now_ms - self._reported_ms.get(own_id, now_ms) >= limits.DISK_REPORT_MS
+        is_repeat_due = now_ms - self._reported_ms.get(own_id, now_ms) >= DISK_REPORT_MS
         if is_repeat_due or fault is not self.by_member.get(own_id):
             self._set_fault(own_id, fault)
             self._send_report(fault)

@@ -51,6 +51,14 @@ from aspen.state.store.environment import DISK_FULL_ERRNOS, allocate, private_op
 # A new segment file is started when the current one reaches this size.
 _RAFT_LOG_SEGMENT_BYTES: Final = 16 * 1_048_576
 
+# The log is compacted by deleting whole segment files, so a segment holds only a fraction of the retained
+# entries. To avoid tiny files, the entry limit of a segment is never lower than half of this value.
+RAFT_COMPACT_ENTRIES: Final = 512
+
+# Segment files are preallocated in steps of this size.
+RAFT_LOG_ALLOCATE_BYTES: Final = 1_048_576
+
+
 _MAGIC: Final = b"ASPENLOG"
 _VERSION: Final = 1
 _SECTOR_BYTES: Final = 512
@@ -443,7 +451,7 @@ class LogFiles:
         try:
             descriptor = os.open(segment.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             try:
-                _write(descriptor, header.ljust(limits.RAFT_LOG_ALLOCATE_BYTES, b"\0"), 0)
+                _write(descriptor, header.ljust(RAFT_LOG_ALLOCATE_BYTES, b"\0"), 0)
                 os.fdatasync(descriptor)
                 sync_directory(self._folder)
             except BaseException:
@@ -452,7 +460,7 @@ class LogFiles:
         except OSError as error:
             raise _write_error(segment.path, error) from None
         segment.end_offset = _SECTOR_BYTES
-        segment.size = limits.RAFT_LOG_ALLOCATE_BYTES
+        segment.size = RAFT_LOG_ALLOCATE_BYTES
         self.close()
         self._descriptor = descriptor
         for earlier in self._segments:
@@ -553,8 +561,8 @@ class LogFiles:
             if self._descriptor < 0:
                 self._open_newest(segment)
             # If the file has to grow, preallocate zeros. For large records, they cost more than they save.
-            if offset + size > segment.size and size < limits.RAFT_LOG_ALLOCATE_BYTES // 4:
-                record = record.ljust(size + limits.RAFT_LOG_ALLOCATE_BYTES, b"\0")
+            if offset + size > segment.size and size < RAFT_LOG_ALLOCATE_BYTES // 4:
+                record = record.ljust(size + RAFT_LOG_ALLOCATE_BYTES, b"\0")
             _write(self._descriptor, record, offset)
             if sys.platform == "linux":  # On Linux, this advice starts writeback without waiting for it.
                 os.posix_fadvise(self._descriptor, offset, len(record), os.POSIX_FADV_DONTNEED)
@@ -612,7 +620,7 @@ class LogFiles:
             return False
         newest = self._segments[-1]
         # Only whole segments can be deleted, so keep each segment to a fraction of the retention limits.
-        max_entries = max(limits.RAFT_COMPACT_ENTRIES // 2, keep_entries // 8)
+        max_entries = max(RAFT_COMPACT_ENTRIES // 2, keep_entries // 8)
         max_bytes = min(_RAFT_LOG_SEGMENT_BYTES, keep_bytes // 4)
         if newest.last_index - newest.prev_index >= max_entries or newest.end_offset >= max_bytes:
             with suppress(StorageFull):  # The segment keeps growing until there is space for a new one.

@@ -29,7 +29,6 @@ from typing import Any, Final, Protocol
 import msgspec
 import structlog
 
-from aspen.base import limits
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.progress_timer import progress_timeout
 from aspen.base.spool import Spool
@@ -55,6 +54,33 @@ log = structlog.get_logger("aspen.raft.snapshots")
 _SNAPSHOT_STREAM_IDLE_MS: Final = 60_000
 # The progress of a transfer is logged at this interval.
 _SNAPSHOT_PROGRESS_MS: Final = 2_000
+
+# The leader *offers* a snapshot, which a lagging member then fetches. Each offer holds a read transaction
+# open, so at most this many exist at a time.
+SNAPSHOT_OFFERS: Final = 2
+
+# The sender keeps this much of what it has sent, so that an interrupted transfer can resume. It exceeds what
+# the stream's and the kernels' buffers can lose.
+SNAPSHOT_RESUME_BYTES: Final = 24 * 1_048_576
+
+# An offer expires if the member hasn't requested the snapshot within this time.
+SNAPSHOT_REQUEST_TIMEOUT_MS: Final = 4_000
+
+# An offer stays valid this long after its stream has ended, so that the transfer can be resumed.
+SNAPSHOT_OFFER_MS: Final = 20_000
+
+# A newer offer replaces a transfer that has received nothing for this long.
+SNAPSHOT_SUPERSEDE_MS: Final = 1_000
+
+# A member without disk space for a snapshot reports a full disk for this long.
+SNAPSHOT_DISK_FULL_MS: Final = 6_000
+
+# An interrupted transfer is resumed after this delay.
+SNAPSHOT_RETRY_MS: Final = 1_000
+
+# A transfer is abandoned after this many consecutive interruptions without progress.
+SNAPSHOT_TRIES: Final = 10
+
 
 raft_log = structlog.get_logger("aspen.raft")
 
@@ -156,7 +182,7 @@ class _Frames:
             frame = await self._spool.take()
             if frame is not None:
                 self._recent.append(frame)
-                while sum(map(len, self._recent)) > limits.SNAPSHOT_RESUME_BYTES:
+                while sum(map(len, self._recent)) > SNAPSHOT_RESUME_BYTES:
                     self._recent.popleft()
                     self._first_sequence += 1
             return frame
@@ -186,7 +212,7 @@ class _Offer:
 
     @property
     def idle_limit_ms(self) -> int:
-        return limits.SNAPSHOT_OFFER_MS if self.is_requested else limits.SNAPSHOT_REQUEST_TIMEOUT_MS
+        return SNAPSHOT_OFFER_MS if self.is_requested else SNAPSHOT_REQUEST_TIMEOUT_MS
 
 
 class SnapshotOffers:
@@ -210,7 +236,7 @@ class SnapshotOffers:
     def offer(self) -> Snapshot:
         """Offer the current state. Raises `LogUnavailable` if there are too many offers or no good state."""
         self.expire()
-        if len(self._offers) >= limits.SNAPSHOT_OFFERS or self.is_damaged():
+        if len(self._offers) >= SNAPSHOT_OFFERS or self.is_damaged():
             raise LogUnavailable(index=0)
         version = self._store.pin()
         index, term, roster = self._log_storage.read_applied(version.txn)
@@ -398,7 +424,7 @@ class SnapshotReceiver:
 
     def _record_if_disk_full(self, error: AspenError) -> None:
         if isinstance(error, StorageFull):
-            self._out_of_space_until_s = time.monotonic() + limits.SNAPSHOT_DISK_FULL_MS / 1000
+            self._out_of_space_until_s = time.monotonic() + SNAPSHOT_DISK_FULL_MS / 1000
 
     def begin(self, message: Message) -> None:
         """Start fetching the snapshot that a SNAP message offers.
@@ -461,7 +487,7 @@ class SnapshotReceiver:
         try:
             while True:
                 previous_progress = incoming.progress()
-                await asyncio.wait([fetching], timeout=limits.SNAPSHOT_SUPERSEDE_MS / 1000)
+                await asyncio.wait([fetching], timeout=SNAPSHOT_SUPERSEDE_MS / 1000)
                 if fetching.done():
                     return fetching.result()
                 if self._next_offer is not None and incoming.progress() == previous_progress:
@@ -476,7 +502,7 @@ class SnapshotReceiver:
     async def _fetch(self, incoming: IncomingSnapshot) -> bool:
         """Fetch all chunks, resuming after interruptions. Return True if the snapshot is complete."""
         tries_without_progress = 0
-        while tries_without_progress < limits.SNAPSHOT_TRIES:
+        while tries_without_progress < SNAPSHOT_TRIES:
             previous_position = incoming.position
             try:
                 return await self._fetch_remaining(incoming)
@@ -489,7 +515,7 @@ class SnapshotReceiver:
             tries_without_progress = (
                 0 if incoming.position != previous_position else tries_without_progress + 1
             )
-            await asyncio.sleep(limits.SNAPSHOT_RETRY_MS / 1000)
+            await asyncio.sleep(SNAPSHOT_RETRY_MS / 1000)
         return False
 
     async def _fetch_remaining(self, incoming: IncomingSnapshot) -> bool:

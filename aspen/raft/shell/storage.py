@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgspec
 
-from aspen.base.limits import RAFT_LOG_CACHE_BYTES, RAFT_LOG_CACHE_ENTRIES, RAFT_LOG_RECORD_BYTES
+from aspen.base.limits import RAFT_LOG_RECORD_BYTES
 from aspen.errors import InvariantViolation, StorageError, invariant
 from aspen.raft.core.log import LogCompacted, LogUnavailable
 from aspen.raft.core.messages import ConfState, Entry, HardState, Snapshot
@@ -35,6 +35,11 @@ from aspen.raft.shell.log_files import DAMAGE_ADVICE, LogFiles, decode_entry, en
 from aspen.state.store.environment import META_APPLIED, META_ROSTER, Store, Txn, write_to
 from aspen.state.store.renewals.rows import META_EXTENT, read_extent
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_LOG, SCHEMA_WITH_RENEWALS, put_schema, read_schema
+
+# The newest entries are cached in memory, up to this number and this total size.
+RAFT_LOG_CACHE_ENTRIES: Final = 4_096
+_RAFT_LOG_CACHE_BYTES: Final = 32 * 1_048_576
+
 
 _U64: Final = struct.Struct(">Q")
 _POSITION: Final = struct.Struct(">QQ")
@@ -182,7 +187,7 @@ class RaftStorage:
             self._cache[entry.index] = entry
             self._cache_bytes += len(entry.data)
         self._last_index = entries[-1].index
-        while len(self._cache) > RAFT_LOG_CACHE_ENTRIES or self._cache_bytes > RAFT_LOG_CACHE_BYTES:
+        while len(self._cache) > RAFT_LOG_CACHE_ENTRIES or self._cache_bytes > _RAFT_LOG_CACHE_BYTES:
             self._cache_bytes -= len(self._cache.pop(self._cache_first_index).data)
             self._cache_first_index += 1
 

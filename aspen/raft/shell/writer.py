@@ -35,8 +35,6 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 
-from aspen.base import limits
-from aspen.base.limits import WRITER_YIELD_MS
 from aspen.base.ratelimit import keep_latest
 from aspen.base.telemetry.histogram import Histogram
 from aspen.base.telemetry.slow_log import SlowLog
@@ -62,6 +60,18 @@ log = structlog.get_logger("aspen.raft")
 _TRACES_WAITING: Final = 1_024
 # Time budget for applying commands in one transaction. The remaining commands go into the next one.
 WRITER_APPLY_MS: Final = 500
+
+# An idle node probes its disk at this interval, so that it reports a stall within five minutes.
+DISK_PROBE_MS: int = 280_000  # not `Final`, because tests change it
+
+# At this interval, the writer checks that its log hasn't been deleted, and whether the store is idle.
+WRITER_TICK_MS: int = 1_000  # not `Final`, because tests change it
+
+# While the disk is full, a failed write is retried at this interval.
+RAFT_DISK_FULL_RETRY_MS: int = 500  # not `Final`, because tests change it
+
+# Before it applies commands, the writer waits up to this long for the event loop to send acknowledgements.
+WRITER_YIELD_MS: Final = 5
 
 
 class StateMachine(Protocol):
@@ -265,7 +275,7 @@ class StoreWriter:
                     self._appends.append(job)
                 elif has_work:
                     self._write_and_apply()
-                elif time.monotonic() - self._disk_used_at_s >= limits.DISK_PROBE_MS / 1000:
+                elif time.monotonic() - self._disk_used_at_s >= DISK_PROBE_MS / 1000:
                     self._retry_while_full(self._probe)
                     # Report an empty list of jobs. If the disk was full, this signals that it has space
                     # again.
@@ -277,7 +287,7 @@ class StoreWriter:
 
     def _tick(self) -> None:
         now_s = time.monotonic()
-        if now_s - self._ticked_at_s >= limits.WRITER_TICK_MS / 1000:
+        if now_s - self._ticked_at_s >= WRITER_TICK_MS / 1000:
             self._ticked_at_s = now_s
             with self.disk_wait:
                 self._storage.check_not_deleted()
@@ -299,7 +309,7 @@ class StoreWriter:
             if self._has_work() and self._jobs.empty():
                 break
             try:
-                job = self._jobs.get(timeout=limits.WRITER_TICK_MS / 1000)
+                job = self._jobs.get(timeout=WRITER_TICK_MS / 1000)
             except queue.Empty:
                 break
             if job is _STOP:
@@ -324,7 +334,7 @@ class StoreWriter:
                 if not is_reported:
                     self._on_no_room(error)
                     is_reported = True
-                time.sleep(limits.RAFT_DISK_FULL_RETRY_MS / 1000)
+                time.sleep(RAFT_DISK_FULL_RETRY_MS / 1000)
                 if self._is_stopping:
                     raise _StoppedWhileFull from None
             finally:

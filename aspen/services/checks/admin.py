@@ -37,6 +37,9 @@ log = structlog.get_logger("aspen.checks")
 
 _DRAINED_IDS: Final = Continuation("drained addresses", list[str])
 
+# The removal of a check waits at most this long for the voters to stop and the addresses to leave DNS.
+CHECK_REMOVE_MS: Final = 2_000
+
 
 @dataclass
 class CheckAdmin:
@@ -102,7 +105,7 @@ class CheckAdmin:
         No command can depend on both a setting and a range of keys, so each side looks for the other after
         its write. A registration that finds the check withdraws, and one that remains has therefore won.
         """
-        await _poll(lambda: not self.store.registered_ids(service), limits.CHECK_REMOVE_MS)
+        await _poll(lambda: not self.store.registered_ids(service), CHECK_REMOVE_MS)
         if registered := self.store.registered_ids(service):
             undo = CHECK_CONFIGS.put(service, previous.config) if previous else CHECK_CONFIGS.delete(service)
             await propose_setting(self.proposer, undo)
@@ -118,7 +121,7 @@ class CheckAdmin:
             self._save_drains(service, check.targets)
             await propose_setting(self.proposer, CHECK_CONFIGS.delete(service))
             log.info("check_removed", service=service)
-            await _poll(lambda: not self.has_leader or self._has_ended(check), limits.CHECK_REMOVE_MS)
+            await _poll(lambda: not self.has_leader or self._has_ended(check), CHECK_REMOVE_MS)
             await self._remove_drains(service, check.targets)
         return CheckRemoved(service, tuple(target.address for target in check.targets.values()), dry_run)
 
@@ -137,7 +140,7 @@ class CheckAdmin:
             await self.proposer.barrier(Consistency.CONSISTENT)
             check = self.store.checks().get(service)
             if check is None:  # A drained instance must not return to DNS before the leader removes it.
-                await _poll(lambda: not self.store.decision(service).revision, limits.CHECK_REMOVE_MS)
+                await _poll(lambda: not self.store.decision(service).revision, CHECK_REMOVE_MS)
             added_again = () if check is None else check.targets
             await self._remove_drains(service, (each for each in drained if each not in added_again))
         return True

@@ -8,7 +8,6 @@ from typing import Final, Protocol
 
 import msgspec
 
-from aspen.base import limits
 from aspen.errors import OutcomeUnknown
 from aspen.services.checks.core.verdicts import Ballot
 from aspen.services.checks.store import ballot_key
@@ -18,6 +17,14 @@ from aspen.state.ports import Proposer, propose_kv
 
 _RENEWALS_PER_TTL: Final = 4
 _GRANTS_IN_FLIGHT: Final = 4
+
+# A voter's verdicts expire this long after it last renewed them.
+CHECK_LEASE_MS: Final = 10_000
+
+# Health reports a ballot that takes this long to commit. A failover needs two more commits, so the report
+# outlasts the ballot by three times its delay, up to the second time.
+CHECK_SLOW_BALLOT_MS: Final = 4_000
+_CHECK_SLOW_REPORT_MS: Final = 30_000
 
 
 class Member(Protocol):
@@ -67,7 +74,7 @@ class BallotPublisher:
 
     def is_slow(self, now_ms: int) -> bool:
         """Return True while commits take so long that a failover may be late."""
-        return self._delay_ms(now_ms) >= limits.CHECK_SLOW_BALLOT_MS or now_ms < self._slow_until_ms
+        return self._delay_ms(now_ms) >= CHECK_SLOW_BALLOT_MS or now_ms < self._slow_until_ms
 
     def _delay_ms(self, now_ms: int) -> int:
         return 0 if self._outdated_since_ms is None else now_ms - self._outdated_since_ms
@@ -98,8 +105,8 @@ class BallotPublisher:
             return
         value = msgspec.json.encode(ballot)
         lease = self._own_lease()
-        if (delay_ms := self._delay_ms(now_ms)) >= limits.CHECK_SLOW_BALLOT_MS:
-            self._slow_until_ms = now_ms + min(3 * delay_ms, limits.CHECK_SLOW_REPORT_MS)
+        if (delay_ms := self._delay_ms(now_ms)) >= CHECK_SLOW_BALLOT_MS:
+            self._slow_until_ms = now_ms + min(3 * delay_ms, _CHECK_SLOW_REPORT_MS)
         if entry is None or entry.value != value or not lease:
             if self._outdated_since_ms is None:
                 self._outdated_since_ms = now_ms
@@ -118,11 +125,11 @@ class BallotPublisher:
             await propose_kv(self._proposer, KvSet(pairs, lease))
         else:
             self._granted_values.append(value)
-            await propose_kv(self._proposer, KvSet(pairs, ttl_ms=limits.CHECK_LEASE_MS))
+            await propose_kv(self._proposer, KvSet(pairs, ttl_ms=CHECK_LEASE_MS))
 
     async def renew(self, now_ms: int) -> None:
         """Renew the lease if that is due."""
-        is_due = now_ms - self._renewed_ms >= limits.CHECK_LEASE_MS // _RENEWALS_PER_TTL
+        is_due = now_ms - self._renewed_ms >= CHECK_LEASE_MS // _RENEWALS_PER_TTL
         if is_due and (lease := self._own_lease()):
             await self._renew(lease)
             self._renewed_ms = now_ms

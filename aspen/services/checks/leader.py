@@ -31,6 +31,9 @@ log = structlog.get_logger("aspen.checks")
 # The leader updates this many services concurrently.
 _CHECK_CONCURRENT_SERVICES: Final = 16
 
+# Every node compares the services with the verdicts at this interval.
+CHECK_COMPARE_MS: Final = 1_000
+
 
 class Plan(NamedTuple):
     """The writes that bring a service up to date. They may take several transactions, in this order."""
@@ -164,7 +167,7 @@ class ServiceWatch:
     async def compare(self, now_ms: int) -> None:
         if self.backlog.clock() < self._next_comparison_ms:
             return
-        self._next_comparison_ms = self.backlog.clock() + limits.CHECK_COMPARE_MS
+        self._next_comparison_ms = self.backlog.clock() + CHECK_COMPARE_MS
         outdated = await self._comparison.outdated(self.backlog, now_ms)
         revisions = {service: self._store.decision(service).revision for service in outdated}
         errors = self._writes.errors()

@@ -32,6 +32,10 @@ _CHECK_BATCH_MS: Final = 200
 # find out whether it lacks the whole address family.
 _CHECK_ROUTE_LOOKUPS: Final = 4
 
+# The reason for a failure is truncated to this length.
+CHECK_OUTPUT_CHARS: Final = 100
+
+
 _LOCAL_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """These errors say that this node is short of resources, and nothing about the address."""
 _DENIALS: Final = frozenset({errno.EACCES, errno.EPERM})
@@ -190,7 +194,7 @@ class Prober:
                 log_internal_error(log, "check_probe_failed", address=target.probe.address)
                 result = ProbeResult("abstaining", "internal error: see the node's log")
             self.results[result.verdict] += 1
-            result = result._replace(output=result.output[: limits.CHECK_OUTPUT_CHARS])
+            result = result._replace(output=result.output[:CHECK_OUTPUT_CHARS])
             running.observed.record(result, self._wall_ms())
             self.contact.hold((running, result), started_ms, self._monotonic_ms())
             # Skip the runs that a stall has caused this task to miss, but stay in the same phase.

@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable, Iterator
 from itertools import islice, repeat
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aspen.base import limits
 from aspen.errors import KeyValueStoreError
@@ -28,6 +28,9 @@ from aspen.state.kv.revisions import (
     stored_revision,
 )
 from aspen.state.store.environment import TableStore, Txn, pairs_under
+
+# A scan yields to the event loop after this many bytes. A larger value gets a slice of its own.
+_KV_SLICE_BYTES: Final = 262_144
 
 
 class KvEvent(NamedTuple):
@@ -203,7 +206,7 @@ class LmdbKv:
         """Read as much as fits into one short transaction. The slice may be empty."""
         store = self._store
         entries: list[KvEntry] = []
-        remaining_bytes = min(max_bytes, limits.KV_SLICE_BYTES)
+        remaining_bytes = min(max_bytes, _KV_SLICE_BYTES)
         with store.read() as txn:
             state = read_state(store, txn)
             read_revision = self._resolve_revision(txn, state, revision)

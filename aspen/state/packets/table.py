@@ -25,7 +25,7 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, cast
 
-from aspen.base.limits import PKARR_CACHE_MAX_MS, PKARR_CACHE_MIN_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
+from aspen.base.limits import PKARR_CACHE_MAX_MS, PKARR_RENEW_DIVISOR, PKARR_RETENTION_MS
 from aspen.base.limits.format import PKARR_PACKET_BYTES
 from aspen.base.z32 import encode_key
 from aspen.dns.answer.packet_zone import build_answer_block
@@ -48,6 +48,10 @@ from aspen.state.packets.commands import (
 from aspen.state.packets.events import PacketEventKind, append_events, event_row
 from aspen.state.store.environment import TableStore, pairs_under
 from aspen.state.store.renewals.writer import PacketWriter
+
+# The `max-age` of `GET /{key}` is the packet's lowest TTL, but at least this long.
+_PKARR_CACHE_MIN_MS: Final = 300_000
+
 
 _HEADER: Final = struct.Struct(">QQBH")
 # The byte offsets (`_AT`) of the header's fields, for the reader on the DNS fast path.
@@ -346,7 +350,7 @@ class PacketRetention(NamedTuple):
 def cache_ms(message: bytes) -> int:
     """Return how long a resolver may cache a packet: the lowest TTL of its answers, clamped to a range."""
     shortest_ttl_ms = 1_000 * min(answer_ttls(message), default=0)
-    return min(max(PKARR_CACHE_MIN_MS, shortest_ttl_ms), PKARR_CACHE_MAX_MS)
+    return min(max(_PKARR_CACHE_MIN_MS, shortest_ttl_ms), PKARR_CACHE_MAX_MS)
 
 
 def answer_ttls(message: bytes) -> Iterator[int]:

@@ -44,13 +44,19 @@ from typing import Any, Final, NamedTuple
 import lmdb
 import msgspec
 
-from aspen.base import limits
 from aspen.base.files import sync_directory
 from aspen.base.stop_signal import StopSignal
 from aspen.errors import StorageError, StoreDamaged
 from aspen.state.store.checksum import META_SEAL, decode_seal, is_meta_intact, is_outdated
 from aspen.state.store.pages import META_BYTES, MetaPage, PageReader, newest_meta_page
 from aspen.state.store.schema import META_SCHEMA, SCHEMA
+
+# A write to the store is synced to disk within this time. The Raft log is synced immediately.
+STORE_SYNC_MS: Final = 500
+
+# On startup, wait this long for the worker processes of a killed node to exit.
+STORE_READERS_EXIT_MS: Final = 10_000
+
 
 ROOT_FILE: Final = "root"
 _SLOT_HEAD: Final = struct.Struct(">IIQ")
@@ -122,7 +128,7 @@ class DurableRoot:
         # the `clear` below may have erased that signal.
         while not self._closing.is_set:
             self._has_unsaved_writes.wait()
-            if self._closing.wait(limits.STORE_SYNC_MS):
+            if self._closing.wait(STORE_SYNC_MS):
                 return
             self._has_unsaved_writes.clear()
             try:
@@ -300,7 +306,7 @@ def _wait_until_unused(lock_file: Path) -> None:
     """
     if not lock_file.exists():
         return
-    deadline = time.monotonic() + limits.STORE_READERS_EXIT_MS / 1000
+    deadline = time.monotonic() + STORE_READERS_EXIT_MS / 1000
     with open(lock_file, "r+b") as file:
         while True:
             try:

@@ -37,7 +37,6 @@ from typing import Any, Final
 
 import structlog
 
-from aspen.base import limits
 from aspen.base.stop_signal import StopSignal
 from aspen.errors import ConfigError
 from aspen.state.store.available_memory import available_bytes
@@ -48,7 +47,24 @@ log = structlog.get_logger("aspen.store")
 # The preloaded store may use this share of the available memory.
 _STORE_PRELOAD_MEMORY_PERCENT: Final = 80
 
-_SEGMENT_BYTES: Final = limits.STORE_PRELOAD_SEGMENT_BYTES
+# The preloader checks at this interval whether the store has grown or been replaced.
+STORE_PRELOAD_POLL_MS: Final = 1_000
+
+# The store is read, mapped and locked in segments of this size.
+STORE_PRELOAD_SEGMENT_BYTES: Final = 16 * 1_048_576
+
+# Size of the scratch buffer that preloaded data is read into.
+_STORE_PRELOAD_BUFFER_BYTES: Final = 131_072
+
+# The preloaded pages are touched periodically (a *sweep*), because the kernel's proactive reclaim evicts
+# pages that have been idle for minutes. This is the minimum interval between sweeps.
+STORE_SWEEP_MS: Final = 30_000
+
+# After a sweep, sleep at least 200 × the CPU time that the sweep used.
+STORE_SWEEP_IDLE_FACTOR: Final = 200
+
+assert STORE_PRELOAD_SEGMENT_BYTES // _STORE_PRELOAD_BUFFER_BYTES <= 1_024  # IOV_MAX
+
 _MIB: Final = 1_048_576
 _MADV_POPULATE_READ: Final = 22
 _MLOCK_ONFAULT: Final = 1
@@ -83,7 +99,7 @@ class _MappedFile:
         """The length of the locked segments. The last of them may extend beyond the end of the file."""
         self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_RANDOM)  # Disable readahead.
-        self._buffer = bytearray(limits.STORE_PRELOAD_BUFFER_BYTES)
+        self._buffer = bytearray(_STORE_PRELOAD_BUFFER_BYTES)
         self._addresses: dict[int, int] = {}
         """The address of each mapped segment, by its offset in the file."""
 
@@ -108,14 +124,14 @@ class _MappedFile:
         """Lock the segments up to `size`. This reads nothing: each page is locked when it is faulted in."""
         while self.locked_bytes < size:
             address = ctypes.c_void_p(self._address(self.locked_bytes))
-            if _libc.mlock2(address, ctypes.c_size_t(_SEGMENT_BYTES), _MLOCK_ONFAULT) != 0:
+            if _libc.mlock2(address, ctypes.c_size_t(STORE_PRELOAD_SEGMENT_BYTES), _MLOCK_ONFAULT) != 0:
                 raise _last_error()
-            self.locked_bytes += _SEGMENT_BYTES
+            self.locked_bytes += STORE_PRELOAD_SEGMENT_BYTES
 
     def unmap(self) -> None:
         """Remove all mappings and their locks. The pages stay cached until the kernel needs the memory."""
         for address in self._addresses.values():
-            _libc.munmap(address, _SEGMENT_BYTES)
+            _libc.munmap(address, STORE_PRELOAD_SEGMENT_BYTES)
         self._addresses.clear()
         self.locked_bytes = 0
 
@@ -126,7 +142,7 @@ class _MappedFile:
     def _address(self, offset: int) -> int:
         if offset not in self._addresses:
             address = _libc.mmap(
-                None, _SEGMENT_BYTES, mmap.PROT_READ, mmap.MAP_SHARED, self._descriptor, offset
+                None, STORE_PRELOAD_SEGMENT_BYTES, mmap.PROT_READ, mmap.MAP_SHARED, self._descriptor, offset
             )
             if address == _MAP_FAILED:
                 raise _last_error()
@@ -183,7 +199,7 @@ class Preloader:
             if problem and not self.problem:
                 log.warning("store_preload_incomplete", reason=problem)
             self.problem = problem
-            self._closing.wait(limits.STORE_PRELOAD_POLL_MS)
+            self._closing.wait(STORE_PRELOAD_POLL_MS)
 
     def _poll(self) -> str:
         """Load new data, or the whole file if a sweep is due. Return the new value of `problem`."""
@@ -204,8 +220,8 @@ class Preloader:
         start = 0 if is_sweep else self.loaded_bytes
         self._load(start, size)
         if is_sweep:
-            backoff_s = (time.thread_time() - started_cpu_s) * limits.STORE_SWEEP_IDLE_FACTOR
-            self._next_sweep_s = time.monotonic() + max(limits.STORE_SWEEP_MS / 1_000, backoff_s)
+            backoff_s = (time.thread_time() - started_cpu_s) * STORE_SWEEP_IDLE_FACTOR
+            self._next_sweep_s = time.monotonic() + max(STORE_SWEEP_MS / 1_000, backoff_s)
         if self._is_new_file and self.loaded_bytes == size:
             self._is_new_file = False
             log.info("store_preloaded", bytes=size, duration_ms=round((time.monotonic() - started_s) * 1_000))
@@ -231,10 +247,10 @@ class Preloader:
         self.loaded_bytes = 0
 
     def _load(self, start: int, end: int) -> None:
-        for offset in range(start - start % _SEGMENT_BYTES, end, _SEGMENT_BYTES):
+        for offset in range(start - start % STORE_PRELOAD_SEGMENT_BYTES, end, STORE_PRELOAD_SEGMENT_BYTES):
             if self._closing.is_set:
                 return
-            length = min(_SEGMENT_BYTES, end - offset)
+            length = min(STORE_PRELOAD_SEGMENT_BYTES, end - offset)
             self._file.load(offset, length)
             self.loaded_bytes = max(self.loaded_bytes, offset + length)
 
@@ -246,7 +262,7 @@ class Preloader:
             limit, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
             if limit == resource.RLIM_INFINITY:
                 return f"lock_store: the store can't be locked in memory: {error.strerror}"
-            needed = math.ceil(size / _SEGMENT_BYTES) * _SEGMENT_BYTES
+            needed = math.ceil(size / STORE_PRELOAD_SEGMENT_BYTES) * STORE_PRELOAD_SEGMENT_BYTES
             return (
                 f"lock_store needs to lock {needed // _MIB} MiB, but RLIMIT_MEMLOCK is {limit // 1_024} KiB: "
                 "set LimitMEMLOCK=infinity in the systemd unit, or run `ulimit -l unlimited`"

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from itertools import starmap
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import lmdb
 
-from aspen.base import limits
 from aspen.state.store.checksum import (
     LOST_EVERYTHING,
     LOST_NOTHING,
@@ -22,6 +21,9 @@ from aspen.state.store.checksum import (
 )
 from aspen.state.store.pages import MetaPage, PageReader, Rows
 from aspen.state.store.renewals.rows import JOURNAL_TABLE
+
+# A scan reads this much of the store in one step, and then sleeps to let the event loop run.
+STORE_SCAN_STEP_BYTES: Final = 131_072
 
 
 class Damage(NamedTuple):
@@ -92,7 +94,7 @@ class Scan:
         else:
             self.data_sum = (self.data_sum + sum(starmap(row_checksum, rows))) % SUM_MODULUS
         self._step_bytes += size
-        if self._step_bytes >= limits.STORE_SCAN_STEP_BYTES:
+        if self._step_bytes >= STORE_SCAN_STEP_BYTES:
             self._step_bytes = 0
             yield None
 

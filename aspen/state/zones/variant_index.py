@@ -12,7 +12,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-from aspen.base import limits
 from aspen.dns.dnssec.chains import next_in_chain
 from aspen.dns.dnssec.records import NSEC
 from aspen.dns.wire.name import label_offsets
@@ -25,6 +24,9 @@ from aspen.state.zones.variant_reader import VariantZone
 _DNS_INDEXED_VARIANT_RECORDS: Final = 10_000
 # The maximum size of all such variants together.
 _DNS_INDEXED_RECORDS: Final = 50_000
+
+# A worker keeps the names of a variant in memory once it has had this many lookups for each of its records.
+DNS_INDEX_LOOKUPS_PER_RECORD: int = 8  # not `Final`, because tests change it
 
 
 class _Index:
@@ -96,7 +98,7 @@ class _IndexedZone(VariantZone):
         index = self._index
         if not index.is_loaded:
             index.lookups += 1
-            if index.lookups >= limits.DNS_INDEX_LOOKUPS_PER_RECORD * index.records:
+            if index.lookups >= DNS_INDEX_LOOKUPS_PER_RECORD * index.records:
                 index.load(self.own)
         elif owner not in index.names:
             return self.base.ready(owner, rrtype)

@@ -32,6 +32,15 @@ from aspen.tools.migrate.core.probes import (
 )
 from aspen.tools.migrate.prober import Prober
 
+# Access to a zone is probed from this many addresses.
+_MIGRATE_PROBED_ADDRESSES: Final = 8
+
+# This many zones are probed from all addresses and with all keys, and at most this many that have the same
+# rules.
+MIGRATE_PROBED_ZONES: Final = 200
+_MIGRATE_PROBED_ALIKE_ZONES: Final = 10
+
+
 _STRANGER: Final = "127.83.69.78"
 """A loopback address that a configuration is unlikely to name."""
 _AUDIENCE_SETTINGS: Final = ("query_acl", "views")
@@ -90,8 +99,8 @@ class AccessCheck:
             return  # Each zone says why.
         requests = [each for each in Request if any(probe.request is each for probe in self._compared)]
         sources = sorted({probe.source for probe in self._compared})
-        listed = ", ".join(sources[: limits.MIGRATE_PROBED_ADDRESSES])
-        if len(sources) > limits.MIGRATE_PROBED_ADDRESSES:
+        listed = ", ".join(sources[:_MIGRATE_PROBED_ADDRESSES])
+        if len(sources) > _MIGRATE_PROBED_ADDRESSES:
             listed += ", …"
         message = f"access ({', '.join(requests)}) was compared only from this machine ({listed})"
         if any(probe.key for probe in self._compared):
@@ -119,7 +128,7 @@ class AccessCheck:
             requests.remove(Request.UPDATE)
         rules = tuple(getattr(settings, name) for name in _ACCESS_SETTINGS)
         counts = self._thorough_counts
-        if counts[rules] < limits.MIGRATE_PROBED_ALIKE_ZONES and counts.total() < limits.MIGRATE_PROBED_ZONES:
+        if counts[rules] < _MIGRATE_PROBED_ALIKE_ZONES and counts.total() < MIGRATE_PROBED_ZONES:
             counts[rules] += 1
             return list(plan_probes(settings, requests, self._sources_for(settings)))
         self._brief_count += 1
@@ -130,7 +139,7 @@ class AccessCheck:
         if _STRANGER in sources:  # We can use every loopback address.
             acls = (*settings.query_acl, *settings.transfer_acl, *settings.update_acl)
             sources += _loopback_addresses((*acls, *self._view_entries))
-        return list(dict.fromkeys(sources))[: limits.MIGRATE_PROBED_ADDRESSES]
+        return list(dict.fromkeys(sources))[:_MIGRATE_PROBED_ADDRESSES]
 
 
 def _find_routes(server: Server) -> tuple[Server, list[str]]:

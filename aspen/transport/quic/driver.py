@@ -36,7 +36,6 @@ from aioquic.buffer import Buffer
 from aioquic.quic import events, packet
 from aioquic.quic.retry import QuicRetryTokenHandler
 
-from aspen.base import limits
 from aspen.base.ratelimit import ConcurrencyLimiter, client_key
 from aspen.identity import Address, Identity
 from aspen.transport.quic.internals import CONNECTION_ID_BYTES, VERSION, ExtendedQuicConnection, ResetTokens
@@ -56,6 +55,10 @@ _FIXED_BIT: Final = 0x40
 _UNPREDICTABLE_BITS: Final = 0x3F  # the rest of a stateless reset's first byte
 _RESET_MIN_BYTES: Final = 5 + packet.STATELESS_RESET_TOKEN_SIZE  # RFC 9000 §10.3
 _RESET_MAX_BYTES: Final = 43
+
+# The AES-GCM key is updated after this many packets, which is half of the limit in RFC 9001 §6.6.
+NET_KEY_PACKETS: Final = 2**22
+
 
 Ancillary = Sequence[tuple[int, int, bytes]]
 
@@ -191,7 +194,7 @@ class Connection(ABC):
         # These datagrams may issue a new connection ID, which the very next incoming datagram can use.
         self._process_events(now)
         self._packets_since_key_update += len(datagrams)
-        if self._packets_since_key_update >= limits.NET_KEY_PACKETS:
+        if self._packets_since_key_update >= NET_KEY_PACKETS:
             self._packets_since_key_update = 0
             self.quic.request_key_update()
         return datagrams

@@ -49,6 +49,13 @@ _RESET_CONTEXT: Final = "aspen 2026 quic stateless reset v1"
 _NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 _NOT_AFTER: Final = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)  # RFC 5280 §4.1.2.5
 
+# The receive window of a connection limits the data that has been received but not yet processed.
+NET_RECEIVE_WINDOW_BYTES: Final = 16 * 1_048_576
+
+# The receive window of a stream limits the data that has been received but not yet read.
+NET_STREAM_WINDOW_BYTES: Final = 4 * 1_048_576
+
+
 # Any client could flood aioquic's log. Aspen counts refusals itself, and rate-limits their log messages.
 logging.getLogger("quic").setLevel(logging.CRITICAL)
 
@@ -93,7 +100,7 @@ def configuration(alpn: list[str], idle_s: float, **settings: Any) -> QuicConfig
     """
     defaults: dict[str, Any] = {
         "max_data": limits.NET_UNAUTHENTICATED_BYTES,
-        "max_stream_data": limits.NET_STREAM_WINDOW_BYTES,
+        "max_stream_data": NET_STREAM_WINDOW_BYTES,
         "max_datagram_size": limits.NET_DATAGRAM_BYTES,
     }
     return QuicConfiguration(
@@ -178,7 +185,7 @@ class ExtendedQuicConnection(QuicConnection):
         self._local_max_data = self._receive_window = ReceiveWindow(configuration.max_data)
         # aioquic has one window setting for both stream types. Raft frames, which use a unidirectional
         # stream, should be limited only by the connection's window.
-        self._local_max_stream_data_uni = limits.NET_RECEIVE_WINDOW_BYTES
+        self._local_max_stream_data_uni = NET_RECEIVE_WINDOW_BYTES
         # aioquic has no setting for the number of streams. Only clients may open bidirectional streams.
         if configuration.is_client:
             max_bidi = 0
@@ -284,8 +291,8 @@ class ExtendedQuicConnection(QuicConnection):
         stream = self._streams.get(stream_id)
         if stream is None or stream.receiver.is_finished:
             return False
-        new_limit = total_bytes + limits.NET_STREAM_WINDOW_BYTES
-        if new_limit - stream.max_stream_data_local < limits.NET_STREAM_WINDOW_BYTES // 4:
+        new_limit = total_bytes + NET_STREAM_WINDOW_BYTES
+        if new_limit - stream.max_stream_data_local < NET_STREAM_WINDOW_BYTES // 4:
             return False  # Update rarely, because each update costs a frame.
         stream.max_stream_data_local = new_limit
         self._queue_stream(stream)
@@ -319,7 +326,7 @@ class ExtendedQuicConnection(QuicConnection):
         A packet costs about 150 µs of CPU time. Delaying an acknowledgement often saves a packet, because it
         can then be piggybacked on data. aioquic has no setting for the delay.
         """
-        self._receive_window.widen(limits.NET_RECEIVE_WINDOW_BYTES)
+        self._receive_window.widen(NET_RECEIVE_WINDOW_BYTES)
         self._ack_delay = _NET_ACK_DELAY_MS / 1000
 
     def pace_acknowledgements(self, now: float) -> None:

@@ -43,6 +43,15 @@ _TCP_GATE_FIRST_SHARE: Final = 1 / 32
 # The backlog of the second socket that health checkers get if the kernel forbids socket filters.
 _TCP_GATE_SIDE_BACKLOG: Final = 128
 
+# Once the queue of handshakes reaches `TCP_GATE_QUEUE`, it is checked at this interval, until it has been
+# short for this long.
+_TCP_GATE_CHECK_MS: Final = 20
+TCP_GATE_LINGER_MS: Final = 5_000
+
+# Without a filter or a side door, each check takes at most this many connections from the backlog.
+_TCP_GATE_SHED_BATCH: Final = 512
+
+
 _QUEUE_IS_FULL: Final = "the queue is full"
 _BACKLOG_LENGTH: Final = struct.Struct("=24xI")
 """Extracts `tcpi_unacked` from `tcp_info`. For a listening socket, it counts the waiting connections."""
@@ -91,7 +100,7 @@ class Gate:
             self._has_tried_side_door = False
 
     def _check_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(limits.TCP_GATE_CHECK_MS / 1_000, self._check)
+        self._timer = asyncio.get_running_loop().call_later(_TCP_GATE_CHECK_MS / 1_000, self._check)
 
     def _check(self) -> None:
         self._check_later()
@@ -105,7 +114,7 @@ class Gate:
         if length > self._full_length // 2:
             self._busy_at_s = time.monotonic()
             self._next_share = _TCP_GATE_FIRST_SHARE
-        elif time.monotonic() - self._busy_at_s < limits.TCP_GATE_LINGER_MS / 1_000:
+        elif time.monotonic() - self._busy_at_s < TCP_GATE_LINGER_MS / 1_000:
             self._open_further()  # Do so repeatedly, because a busier process may shut it again.
         else:
             self.stop()
@@ -174,7 +183,7 @@ class Gate:
         """Queue as many connections as fit, but keep the last places for health checkers."""
         health_checkers = set(self._clients.likely_health_checkers())
         reserved = self._max_length * limits.TCP_GATE_RESERVED_SHARE
-        for _ in range(limits.TCP_GATE_SHED_BATCH):
+        for _ in range(_TCP_GATE_SHED_BATCH):
             room = self._room()
             only_from = health_checkers if room <= reserved else None
             if room <= 0 or not self._acceptor.accept_one(self._listener, only_from):

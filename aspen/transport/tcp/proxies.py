@@ -30,6 +30,9 @@ log = structlog.get_logger("aspen.tcp")
 # Each process logs at most one rejected header in this time.
 _PROXY_REJECTION_LOG_MS: Final = 60_000
 
+# At most this many connections of one listener wait for their header. The oldest is closed to make room.
+PROXY_HEADERS_WAITING: Final = 1_024
+
 
 class AddressSet(Protocol):
     def __contains__(self, address: bytes, /) -> bool: ...
@@ -66,7 +69,7 @@ class HeaderReaders:
         self.make_protocol = make_protocol
         # A proxy sends its header at once, so the oldest waiting connection has stalled.
         self.waiting: ConcurrencyLimiter[_HeaderReader] = ConcurrencyLimiter(
-            limits.PROXY_HEADERS_WAITING, limits.PROXY_HEADERS_WAITING, on_evict=_HeaderReader.evict
+            PROXY_HEADERS_WAITING, PROXY_HEADERS_WAITING, on_evict=_HeaderReader.evict
         )
 
     def protocol_for(self, peer: Any) -> asyncio.Protocol:

@@ -62,6 +62,42 @@ _ACME_SUGGESTION_S: Final = 21_600
 _ACME_SUGGESTION_MIN_S: Final = 60
 _ACME_SUGGESTION_MAX_S: Final = 86_400
 
+# A certificate is renewed when this fraction of its lifetime remains.
+ACME_RENEW_FRACTION: Final = 1 / 3
+
+# A certificate whose lifetime is shorter than this is instead renewed when half of its lifetime remains.
+_ACME_SHORT_LIFETIME_S: Final = 10 * 86_400
+ACME_RENEW_SHORT_FRACTION: Final = 1 / 2
+
+# If the CA suggests a renewal time, renewal starts at the latest when this fraction of the lifetime remains.
+ACME_RENEW_LATEST_FRACTION: Final = 0.3
+
+# The name servers are polled for the dns-01 challenge records at this interval, until this timeout.
+ACME_DNS_MS: Final = 3_000
+ACME_DNS_MAX_MS: Final = 120_000
+
+# An order must produce a certificate within this time.
+ACME_ORDER_MS: Final = 240_000
+
+# After a passing error from the CA, an order is resumed up to this many times. The delay doubles from this
+# value. If the CA's Retry-After is longer than the maximum, the order fails instead.
+ACME_RESUMPTIONS: Final = 3
+ACME_RESUME_MS: Final = 1_000
+_ACME_RESUME_MAX_MS: Final = 60_000
+
+# The CA is asked to validate at most this many names at once with tls-alpn-01.
+ACME_ALPN_NAMES: Final = 8
+
+# The status of an order is polled at an interval that doubles from the first value to the second.
+ACME_POLL_MS: Final = 250
+_ACME_POLL_MAX_MS: Final = 4_000
+
+# The backoff after a failed order doubles up to this maximum. CAs allow few failures per hour.
+ACME_RETRY_MAX_MS: Final = 21_600_000
+
+assert ACME_DNS_MAX_MS < ACME_ORDER_MS
+
+
 ChallengeFor = Callable[[str], str]
 """Returns the type of challenge that validates a name."""
 
@@ -173,7 +209,7 @@ async def complete_order(
     The caller must apply a timeout. Each blocking request runs in a thread of its own, so that the timeout
     can cancel the order between two requests. Raises `CertificateError` and `ProposalError`.
     """
-    poll_ms = limits.ACME_POLL_MS
+    poll_ms = ACME_POLL_MS
     challenges_sent = False
     while True:
         order = await to_thread(client.order, stored.url)
@@ -183,12 +219,12 @@ async def complete_order(
             raise CertificateError(f"ACME: {await _failure_reason(client, order)}")
         if order.status == "ready":
             await to_thread(client.finalize, order, stored.key_pem, stored.wanted.names)
-            poll_ms = limits.ACME_POLL_MS
+            poll_ms = ACME_POLL_MS
         elif order.status == "pending" and not challenges_sent:
             await _respond_to_challenges(client, order, challenge_for, proposer, records)
             challenges_sent = True
         await asyncio.sleep(poll_ms / 1_000)
-        poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
+        poll_ms = min(2 * poll_ms, _ACME_POLL_MAX_MS)
 
 
 async def _respond_to_challenges(
@@ -229,10 +265,10 @@ async def _respond_to_challenges(
     if txt_records:
         await _wait_for_propagation(records, txt_records)
     for index, (_, challenge) in enumerate(answered):
-        if challenge.type == "tls-alpn-01" and index >= limits.ACME_ALPN_NAMES:
+        if challenge.type == "tls-alpn-01" and index >= ACME_ALPN_NAMES:
             # The CA may connect from a single address. Limit the number of concurrent validations, so that
             # it stays below our per-client limit on TLS handshakes.
-            earlier_url, _ = answered[index - limits.ACME_ALPN_NAMES]
+            earlier_url, _ = answered[index - ACME_ALPN_NAMES]
             await _wait_for_validation(client, earlier_url)
         if challenge.status == "pending":  # Otherwise the CA got the request before the order was resumed.
             await to_thread(client.request_validation, challenge)
@@ -240,18 +276,18 @@ async def _respond_to_challenges(
 
 async def _wait_for_validation(client: AcmeClient, url: str) -> None:
     """Wait until an authorization is no longer pending."""
-    poll_ms = limits.ACME_POLL_MS
+    poll_ms = ACME_POLL_MS
     while (await to_thread(client.authorization, url)).status == "pending":
         await asyncio.sleep(poll_ms / 1_000)
-        poll_ms = min(2 * poll_ms, limits.ACME_POLL_MAX_MS)
+        poll_ms = min(2 * poll_ms, _ACME_POLL_MAX_MS)
 
 
 async def _wait_for_propagation(records: ChallengeRecords, txt_records: Sequence[tuple[str, str]]) -> None:
     """Wait until the secondaries also serve the records, because the CA may query any name server."""
-    deadline = time.monotonic() + limits.ACME_DNS_MAX_MS / 1_000
+    deadline = time.monotonic() + ACME_DNS_MAX_MS / 1_000
     logged_servers: list[str] = []
     while True:
-        await asyncio.sleep(limits.ACME_DNS_MS / 1_000)
+        await asyncio.sleep(ACME_DNS_MS / 1_000)
         results = await asyncio.gather(
             *(records.servers_without_record(name, text) for name, text in txt_records)
         )
@@ -284,12 +320,8 @@ def renew_at_s(bundle: Bundle, suggested_s: float | None) -> float:
     """Return the Unix time at which to renew. Follow the CA's suggestion unless it is dangerously late."""
     lifetime_s = bundle.not_after_s - bundle.not_before_s
     if suggested_s is not None:
-        return min(suggested_s, bundle.not_after_s - limits.ACME_RENEW_LATEST_FRACTION * lifetime_s)
-    fraction = (
-        limits.ACME_RENEW_SHORT_FRACTION
-        if lifetime_s < limits.ACME_SHORT_LIFETIME_S
-        else limits.ACME_RENEW_FRACTION
-    )
+        return min(suggested_s, bundle.not_after_s - ACME_RENEW_LATEST_FRACTION * lifetime_s)
+    fraction = ACME_RENEW_SHORT_FRACTION if lifetime_s < _ACME_SHORT_LIFETIME_S else ACME_RENEW_FRACTION
     return bundle.not_after_s - fraction * lifetime_s
 
 
@@ -443,7 +475,7 @@ class AcmeRenewalTask:
     def _backoff_ms(self) -> int:
         """The current backoff between orders."""
         doublings = max(self._attempts - 1, 0)
-        return int(min(limits.ACME_RETRY_MIN_MS * 2**doublings, limits.ACME_RETRY_MAX_MS))
+        return int(min(limits.ACME_RETRY_MIN_MS * 2**doublings, ACME_RETRY_MAX_MS))
 
     async def _is_due(self, now_ms: int) -> bool:
         """Return True if the certificate is missing, due for renewal, or has the wrong issuer or names."""
@@ -531,7 +563,7 @@ class AcmeRenewalTask:
         self.orders += 1
         log.info("acme_order_started", authority=self._request.authority, names=self._request.names)
         try:
-            async with asyncio.timeout(limits.ACME_ORDER_MS / 1_000):
+            async with asyncio.timeout(ACME_ORDER_MS / 1_000):
                 await self._obtain_patiently(stored)
         except RateLimited as error:
             # The pause is measured from the start of the order, so add the time that has passed since then.
@@ -540,9 +572,7 @@ class AcmeRenewalTask:
         except (CertificateError, ProposalError) as error:
             await self._record_failure(stored, str(error))
         except TimeoutError:
-            await self._record_failure(
-                stored, f"no certificate within {limits.ACME_ORDER_MS // 1_000} seconds"
-            )
+            await self._record_failure(stored, f"no certificate within {ACME_ORDER_MS // 1_000} seconds")
         except Exception as error:  # This is a bug, or a broken installation of the ACME library.
             await self._record_failure(stored, repr(error))
             raise
@@ -572,14 +602,14 @@ class AcmeRenewalTask:
         A request whose response was lost may have taken effect, and not every request can be repeated. So the
         order is resumed, which starts by reading its state from the CA.
         """
-        for attempt in range(limits.ACME_RESUMPTIONS):
-            delay_ms = limits.ACME_RESUME_MS * 2**attempt
+        for attempt in range(ACME_RESUMPTIONS):
+            delay_ms = ACME_RESUME_MS * 2**attempt
             try:
                 return await self._obtain(self._resumable_order or stored)
             except CaUnavailable as error:
                 reason = str(error)
             except RateLimited as error:
-                if not 0 < 1_000 * error.retry_after_s <= limits.ACME_RESUME_MAX_MS:
+                if not 0 < 1_000 * error.retry_after_s <= _ACME_RESUME_MAX_MS:
                     raise
                 reason = str(error)
                 delay_ms = max(delay_ms, 1_000 * error.retry_after_s)

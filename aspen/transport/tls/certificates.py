@@ -44,6 +44,11 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger("aspen.tls")
 
+# A self-signed certificate is valid for this many days, and is renewed this many days before it expires.
+TLS_SELF_SIGNED_DAYS: Final = 397
+TLS_SELF_SIGNED_RENEW_DAYS: Final = 30
+
+
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 
 _DAY_S: Final = 86_400
@@ -262,7 +267,7 @@ class SelfSigned:
     def _needs_renewal(self, bundle: Bundle, now_s: float) -> bool:
         if now_s < bundle.not_before_s:
             return True  # The certificate was created while the clock was ahead.
-        return bundle.not_after_s - now_s < limits.TLS_SELF_SIGNED_RENEW_DAYS * _DAY_S
+        return bundle.not_after_s - now_s < TLS_SELF_SIGNED_RENEW_DAYS * _DAY_S
 
     def _load_stored(self, now_s: float) -> Bundle | None:
         try:
@@ -326,7 +331,7 @@ def make_self_signed(
         .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(start - _BACKDATED)
-        .not_valid_after(start + datetime.timedelta(days=days or limits.TLS_SELF_SIGNED_DAYS))
+        .not_valid_after(start + datetime.timedelta(days=days or TLS_SELF_SIGNED_DAYS))
         .add_extension(x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(usage, critical=True)

@@ -43,6 +43,14 @@ from aspen.transport.tls.transport import RECORD_BYTES, TlsSession, TlsTransport
 
 log = structlog.get_logger("aspen.tls")
 
+# Handshakes are checked against `TLS_HANDSHAKE_MS` at this interval.
+TLS_SWEEP_MS: Final = 250
+
+# One iteration of the event loop spends this long on a listener's handshakes, and starts at most this many.
+_TLS_TURN_MS: Final = 5
+TLS_NEW_BATCH: int = 16  # not `Final`, because tests change it
+
+
 MakeProtocol = Callable[[str | None], Any]
 """Creates a connection's protocol from the negotiated ALPN name, which is None if there was no match."""
 
@@ -124,7 +132,7 @@ class TlsListener:
         return self.handshakes.admit(handshake, self.clients.limit_key(handshake.host))
 
     def _sweep_later(self) -> None:
-        self._sweep_timer = asyncio.get_running_loop().call_later(limits.TLS_SWEEP_MS / 1_000, self._sweep)
+        self._sweep_timer = asyncio.get_running_loop().call_later(TLS_SWEEP_MS / 1_000, self._sweep)
 
     def _sweep(self) -> None:
         """Abort the handshakes that have stalled. Time spent in a queue does not count against the client."""
@@ -161,12 +169,12 @@ class TlsListener:
             asyncio.get_running_loop().call_soon(self._take_turn)
 
     def _take_turn(self) -> None:
-        """Run queued handshake steps for up to `TLS_TURN_MS`."""
+        """Run queued handshake steps for up to `_TLS_TURN_MS`."""
         self._is_turn_scheduled = False
-        end_s = time.monotonic() + limits.TLS_TURN_MS / 1_000
+        end_s = time.monotonic() + _TLS_TURN_MS / 1_000
         while self._started_queue and time.monotonic() < end_s:
             next(iter(self._started_queue)).step()
-        for _ in range(limits.TLS_NEW_BATCH):
+        for _ in range(TLS_NEW_BATCH):
             queue = self._priority_queue or self._normal_queue
             if queue:
                 next(iter(queue)).step()

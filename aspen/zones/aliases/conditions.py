@@ -11,7 +11,8 @@ an edit that ends an ALIAS and leaves those as they are.
 
 from __future__ import annotations
 
-from aspen.base import limits
+from typing import Final
+
 from aspen.dns.wire.message import SOA
 from aspen.dns.zones.placeholder import ADDRESS_TYPES, HINFO
 from aspen.state.zones.commands import Prerequisite, PrerequisiteKind
@@ -19,10 +20,13 @@ from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
 from aspen.zones.draft.draft import ZoneDraft
 
+# After this many conflicts, an address update no longer requires the rest of its zone to be unchanged.
+ALIAS_VERSION_TRIES: Final = 3
+
 
 def require_unchanged(draft: ZoneDraft, zone: LmdbZone, conflicts: int) -> None:
     """Make a filled draft conditional. `zone` must have been read before the aliases were."""
-    if conflicts >= limits.ALIAS_VERSION_TRIES:
+    if conflicts >= ALIAS_VERSION_TRIES:
         owners = dict.fromkeys(entry.update.owner for entry in draft.record_entries)
         draft.prerequisites = tuple(
             _as_read(zone, owner, rrtype) for owner in owners for rrtype in (*ADDRESS_TYPES, HINFO)

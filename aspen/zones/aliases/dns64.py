@@ -12,8 +12,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from aspen.base import limits
 from aspen.dns.wire.name import name_from_text
+
+# The query for a resolver's DNS64 prefixes may take this long, and its result is cached for this long.
+_ALIAS_DNS64_QUERY_MS: Final = 2_000
+ALIAS_DNS64_CACHE_MS: Final = 10_000
+
 
 DISCOVERY_NAME: Final = name_from_text("ipv4only.arpa.")
 _DISCOVERY_ADDRESSES: Final = (ip_address("192.0.0.170").packed, ip_address("192.0.0.171").packed)
@@ -79,7 +83,7 @@ class Dns64Filter:
             if loop.time() < self._expires_s:
                 return
             try:
-                async with asyncio.timeout(limits.ALIAS_DNS64_QUERY_MS / 1_000):
+                async with asyncio.timeout(_ALIAS_DNS64_QUERY_MS / 1_000):
                     result = await discover()
             except TimeoutError:
                 result = "timed out"
@@ -88,4 +92,4 @@ class Dns64Filter:
             else:
                 self._error = ""
                 self._prefixes = _find_prefixes(result, _DISCOVERY_ADDRESSES)
-            self._expires_s = loop.time() + limits.ALIAS_DNS64_CACHE_MS / 1_000
+            self._expires_s = loop.time() + ALIAS_DNS64_CACHE_MS / 1_000

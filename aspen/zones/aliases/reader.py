@@ -52,6 +52,9 @@ TYPE: Final = "ALIAS"
 ENABLE_HINT: Final = "to follow external names, run `aspen config set dns_server.alias_outside true`"
 LOOP: Final = "it leads back to the ALIAS"
 
+# A client waits at most this long for the lookup of an external target.
+_ALIAS_PROBE_MS: Final = 3_500
+
 
 class Aliases:
     """Access to the ALIAS records of all zones."""
@@ -149,7 +152,7 @@ class Aliases:
         self, resolver: DnsClient, names: Iterable[OutsideName], deadline_s: float
     ) -> dict[OutsideName, Lookup]:
         """Look up names for a waiting client. Those that take too long are reported as failures."""
-        timed_out = Lookup({}, f"no answer within {limits.ALIAS_PROBE_MS / 1_000:g} s")
+        timed_out = Lookup({}, f"no answer within {_ALIAS_PROBE_MS / 1_000:g} s")
         results = dict.fromkeys(names, timed_out)
         remaining = iter(tuple(results))
 
@@ -168,7 +171,7 @@ class Aliases:
     ) -> dict[Alias, AliasLookup]:
         """Look up the external targets. One server's answer may lead to a name that is another's."""
         described: dict[Alias, AliasLookup] = {}
-        deadline_s = asyncio.get_running_loop().time() + limits.ALIAS_PROBE_MS / 1_000
+        deadline_s = asyncio.get_running_loop().time() + _ALIAS_PROBE_MS / 1_000
         for _ in range(limits.DNS_UPSTREAM_CROSSINGS):
             names = {alias: target.external_name for alias, target in targets.items()}
             pending = {alias: name for alias, name in names.items() if name and name not in results}

@@ -27,6 +27,10 @@ from aspen.zones.aliases.dns64 import DISCOVERY_NAME, Dns64Filter
 
 log = structlog.get_logger("aspen.dns.aliases")
 
+# An external target is looked up again when its TTL has passed, or after this time at the latest.
+ALIAS_LOOKUP_MAX_MS: Final = 3_600_000
+
+
 _UNSPECIFIED: Final = {ip_address(text).packed: text for text in ("0.0.0.0", "::", "::ffff:0.0.0.0")}  # noqa: S104
 _DNS64_FILTERS: Final[WeakKeyDictionary[DnsClient, Dns64Filter]] = WeakKeyDictionary()
 
@@ -74,7 +78,7 @@ async def look_up(resolver: DnsClient, outside: OutsideName) -> Lookup:
         {rrtype: answer.addresses[: limits.ALIAS_EXTERNAL_ADDRESSES] for rrtype, answer in answers.items()},
         error,
         chain=max((answer.chain for answer in answers.values()), key=len, default=()),
-        interval_ms=min(max(1_000 * ttl_s, limits.ALIAS_LOOKUP_MIN_MS), limits.ALIAS_LOOKUP_MAX_MS),
+        interval_ms=min(max(1_000 * ttl_s, limits.ALIAS_LOOKUP_MIN_MS), ALIAS_LOOKUP_MAX_MS),
         contradicted_type=contradicted_type,
     )
 

@@ -86,6 +86,10 @@ _DNSSEC_RENEW_NAMES: Final = 100
 # At this interval, the leader checks for keys that are encrypted with the previous cluster secret.
 _DNSSEC_REENCRYPT_MS: Final = 5_000
 
+# While a rollover waits for the parent zone, the interval between polls doubles up to this maximum.
+_DNSSEC_PARENT_MAX_S: Final = 3_600
+
+
 _EARLIEST_RENEWAL_S: Final = limits.DNSSEC_SIGNATURE_S - limits.DNSSEC_SPREAD_S - limits.DNSSEC_REFRESH_S
 """The earliest time, in seconds after signing, at which a signature can be due for renewal."""
 
@@ -630,7 +634,7 @@ class KeyRollovers:
             interval_s = 0
         elif next_s - interval_s <= now_s < next_s:
             return False
-        interval_s = min(max(2 * interval_s, limits.DNSSEC_PARENT_MIN_S), limits.DNSSEC_PARENT_MAX_S)
+        interval_s = min(max(2 * interval_s, limits.DNSSEC_PARENT_MIN_S), _DNSSEC_PARENT_MAX_S)
         self._query_backoff[apex, stage] = ring, now_s + interval_s, interval_s
         return True
 

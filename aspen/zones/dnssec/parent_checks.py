@@ -64,6 +64,9 @@ from aspen.zones.dnssec.server_answers import (
 # A question that any of a zone's nameservers can answer is sent to this many, chosen at random.
 _DNSSEC_SAMPLE_SERVERS: Final = 3
 
+# A node asks for the DS records of at most this many zones per second, after an initial burst.
+DNSSEC_PARENT_CHECKS_PER_S: Final = 20
+
 
 class ServerChecker:
     """Finds a zone's authoritative servers through a resolver, and queries each of them directly."""
@@ -178,7 +181,7 @@ class ServerChecker:
 
     def reserve_turn(self, now_s: float) -> float:
         """Return how long the next DS check must wait, so that many zones don't flood their parent."""
-        gap_s = 1 / limits.DNSSEC_PARENT_CHECKS_PER_S
+        gap_s = 1 / DNSSEC_PARENT_CHECKS_PER_S
         self._next_turn_s = max(self._next_turn_s + gap_s, now_s - limits.DNSSEC_PARENT_ZONES * gap_s)
         return max(0.0, self._next_turn_s - now_s)
 

@@ -19,6 +19,11 @@ from aspen.base import limits
 from aspen.errors import Overloaded
 from aspen.state.zones.commands import ZoneResult, ZoneStatus
 
+# The random backoff after a conflict is at first up to this long. That bound doubles each time.
+_ZONE_CONFLICT_BACKOFF_MS: Final = 5
+ZONE_CONFLICT_BACKOFF_MAX_MS: Final = 160
+
+
 CONFLICT: Final = ZoneResult(ZoneStatus.CONFLICT)
 _VERSION_RULES: Final = ("serial", "revision", "settings")
 """The preconditions that the node adds itself, unlike the prerequisites of a dynamic update."""
@@ -48,14 +53,14 @@ async def repeat_after_conflicts(attempt: Callable[[], Awaitable[ZoneResult]]) -
     change that it conflicted with.
     """
     deadline_s = time.monotonic() + limits.ZONE_CONFLICT_RETRY_MS / 1_000
-    window_ms = limits.ZONE_CONFLICT_BACKOFF_MS
+    window_ms = _ZONE_CONFLICT_BACKOFF_MS
     conflicts = 0
     while is_conflict(result := await attempt()):
         conflicts += 1
         if conflicts >= limits.ZONE_CONFLICT_TRIES and time.monotonic() >= deadline_s:
             break
         await asyncio.sleep(random.uniform(0, window_ms) / 1_000)  # noqa: S311  Jitter, not a secret.
-        window_ms = min(2 * window_ms, limits.ZONE_CONFLICT_BACKOFF_MAX_MS)
+        window_ms = min(2 * window_ms, ZONE_CONFLICT_BACKOFF_MAX_MS)
     return result
 
 

@@ -37,6 +37,15 @@ from aspen.zones.draft.chunk_buffer import ChunkBuffer
 from aspen.zones.draft.proposing import check_result
 from aspen.zones.draft.submit import propose_change, propose_zone
 
+# While an import is being signed, empty chunks are sent at this interval so that its stage doesn't expire.
+ZONE_STAGE_KEEPALIVE_MS: Final = 10_000
+
+# If a chunk's outcome is unknown or there is no leader, the chunk is retried this many times, with this
+# delay.
+_ZONE_STAGE_RETRIES: Final = 20
+ZONE_STAGE_RETRY_MS: Final = 250
+
+
 _CHUNK_ANNOTATIONS: Final = limits.ZONE_STAGE_RECORDS // 2
 """Annotations take longer to apply than records."""
 
@@ -114,7 +123,7 @@ class Upload(AbstractAsyncContextManager["Upload"]):
 
     async def keep_alive(self) -> None:
         """Send an empty chunk if needed to keep the stage from expiring. Call this often during long work."""
-        if time.monotonic() - self._sent_s >= limits.ZONE_STAGE_KEEPALIVE_MS / 1_000:
+        if time.monotonic() - self._sent_s >= ZONE_STAGE_KEEPALIVE_MS / 1_000:
             await self._send([])
 
     async def abandon(self, cause: BaseException | None = None) -> None:
@@ -160,10 +169,10 @@ class Upload(AbstractAsyncContextManager["Upload"]):
                 self.validator.warn_ttl_mismatch(records[index].line)
 
     async def _propose_with_retries(self, chunk: ZoneChange) -> ZoneResult:
-        for _ in range(limits.ZONE_STAGE_RETRIES):
+        for _ in range(_ZONE_STAGE_RETRIES):
             with suppress(ProposalError):
                 return await propose_change(self.proposer, chunk)
-            await asyncio.sleep(limits.ZONE_STAGE_RETRY_MS / 1_000)
+            await asyncio.sleep(ZONE_STAGE_RETRY_MS / 1_000)
         return await propose_change(self.proposer, chunk)
 
 

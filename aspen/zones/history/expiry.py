@@ -21,6 +21,9 @@ _HISTORY_CHECK_MS: Final = 60_000
 # Each check deletes at most this many attributes of zones that can no longer be restored.
 _HISTORY_ORPHANED_ATTRIBUTES: Final = 500
 
+# One command removes at most this many entries.
+HISTORY_TRIM_ENTRIES: Final = 2_000
+
 
 class _Cutoffs(NamedTuple):
     entries_ms: int
@@ -100,7 +103,7 @@ class HistoryExpiry:
                 # only a limited number of entries, so split the difference into steps. Counting backwards
                 # makes the last step end exactly at `span.first`.
                 stored_span = table.span(apex)
-                for number in reversed(range(span.first, stored_span.first, -limits.HISTORY_TRIM_ENTRIES)):
+                for number in reversed(range(span.first, stored_span.first, -HISTORY_TRIM_ENTRIES)):
                     plan.add(ZoneTrimHistory(apex, entries_before=number, copies_before=0))
             for command in _evict_copies(table, cutoffs):
                 plan.add(command)

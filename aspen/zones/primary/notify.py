@@ -53,6 +53,20 @@ log = structlog.get_logger("aspen.dns.notify")
 # Incoming NOTIFY messages for a zone within this time are recorded as one.
 _NOTIFY_RECORD_DELAY_MS: Final = 50
 
+# Changes within this time are coalesced into one NOTIFY.
+NOTIFY_DELAY_MS: Final = 200
+
+# At most this many NOTIFY messages await a response at any time, and as many retransmissions.
+NOTIFY_IN_FLIGHT: Final = 64
+NOTIFY_IN_FLIGHT_PER_TARGET: Final = NOTIFY_IN_FLIGHT // 2
+
+# An unanswered NOTIFY is retransmitted with exponential backoff (RFC 1996 §3.6).
+NOTIFY_RETRY_MIN_MS: Final = 1_000
+_NOTIFY_RETRY_MAX_MS: Final = 60_000
+
+# The minimum interval between recording two NOTIFY messages for a zone. Each costs a write and a refresh.
+NOTIFY_RECORD_INTERVAL_MS: Final = 500
+
 
 @dataclass(eq=False)
 class Notifier:
@@ -69,8 +83,8 @@ class Notifier:
     def __post_init__(self) -> None:
         self._state_changed = asyncio.Event()
         # A silent secondary holds its slots for long, so retransmissions have slots of their own.
-        self._first_slots = FairSlots(limits.NOTIFY_IN_FLIGHT, limits.NOTIFY_IN_FLIGHT_PER_TARGET)
-        self._retry_slots = FairSlots(limits.NOTIFY_IN_FLIGHT, limits.NOTIFY_IN_FLIGHT_PER_TARGET)
+        self._first_slots = FairSlots(NOTIFY_IN_FLIGHT, NOTIFY_IN_FLIGHT_PER_TARGET)
+        self._retry_slots = FairSlots(NOTIFY_IN_FLIGHT, NOTIFY_IN_FLIGHT_PER_TARGET)
         self.backlog = zone_backlog(
             "NOTIFY", lambda zone, reason: log.error("zones_not_compared", zone=zone, reason=reason)
         )
@@ -106,7 +120,7 @@ class Notifier:
             await self._state_changed.wait()
             # The delay coalesces changes into one NOTIFY. It also gives the Raft followers time to apply the
             # changes, since a secondary may request the transfer from any node.
-            await asyncio.sleep(limits.NOTIFY_DELAY_MS / 1_000)
+            await asyncio.sleep(NOTIFY_DELAY_MS / 1_000)
             self._state_changed.clear()
             with pace, self.backlog.attempt(WHOLE_TASK):
                 self._notify_changed_zones()
@@ -179,7 +193,7 @@ class Notifier:
         except ConfigError as error:
             log.warning("notify_target_unusable", zone=zone, error=str(error))
             return
-        timeout_s = limits.NOTIFY_RETRY_MIN_MS / 1_000
+        timeout_s = NOTIFY_RETRY_MIN_MS / 1_000
         for retries in range(limits.NOTIFY_TRIES):
             slots = self._retry_slots if retries else self._first_slots
             async with slots.hold((target.host, target.port)):
@@ -189,7 +203,7 @@ class Notifier:
                 log_method = log.info if rcode == Rcode.NOERROR else log.warning
                 log_method("notified", zone=zone, target=str(target), rcode=rcode)
                 return
-            timeout_s = min(2 * timeout_s, limits.NOTIFY_RETRY_MAX_MS / 1_000)
+            timeout_s = min(2 * timeout_s, _NOTIFY_RETRY_MAX_MS / 1_000)
         log.warning("notify_unanswered", zone=zone, target=str(target), tries=limits.NOTIFY_TRIES)
 
     async def _send(self, apex: bytes, target: NotifyTarget, wait_s: float) -> int | None:
@@ -258,7 +272,7 @@ class NotifyRecorder:
 
     async def _store(self, apex: bytes) -> None:
         elapsed_s = time.monotonic() - self._last_stored_at_s.get(apex, 0.0)
-        remaining_ms = limits.NOTIFY_RECORD_INTERVAL_MS - 1_000 * elapsed_s
+        remaining_ms = NOTIFY_RECORD_INTERVAL_MS - 1_000 * elapsed_s
         try:
             await asyncio.sleep(max(_NOTIFY_RECORD_DELAY_MS, remaining_ms) / 1_000)
         finally:

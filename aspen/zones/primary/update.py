@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from aspen.base import limits
 from aspen.dns.answer.respond import DnsTransport
 from aspen.dns.text.presentation import RDATA
 from aspen.dns.wire.message import (
@@ -89,6 +88,10 @@ DNS_UPDATES_REMEMBERED: Final = 4_096
 # An unsigned update is remembered only briefly. It is identified only by its sender and content, so a
 # deliberate repetition would look like a retransmission.
 _DNS_UPDATES_UNSIGNED_MS: Final = 15_000
+
+# A signed update is remembered for as long as its signature can be valid, which is twice `TSIG_FUDGE_S`.
+DNS_UPDATES_REMEMBERED_MS: Final = 600_000
+
 
 _QUESTION_FIXED_BYTES: Final = 4
 _EDNS_VERSION_SHIFT: Final = 16
@@ -280,7 +283,7 @@ class Updates:
         """
         if request.signer is not None:
             sender = request.signer.mac
-            lifetime_ms = limits.DNS_UPDATES_REMEMBERED_MS  # For as long as the signature can be valid.
+            lifetime_ms = DNS_UPDATES_REMEMBERED_MS  # For as long as the signature can be valid.
         elif request.transport is DnsTransport.UDP:
             sender = repr(request.client).encode()
             lifetime_ms = _DNS_UPDATES_UNSIGNED_MS  # Short, because a client may repeat it on purpose.

@@ -43,6 +43,10 @@ from aspen.zones.review.variants import (
 # A change of a view lists this many findings of each rule, because it may affect all zones alike.
 _REVIEW_VIEW_FINDINGS: Final = 5
 
+# The review of a change stops after about this many names and rules, which take a few seconds.
+REVIEW_STEPS: Final = 50_000
+
+
 PendingFindings = AbstractAsyncContextManager[list[ZoneFinding]]
 _Found = tuple[ZoneName, ZoneFinding]
 _RECORD_CHECKS: Final = (*RECORD_CHECKS, check_combined_records)
@@ -181,7 +185,7 @@ class Review:
                 ):
                     found += filter(None, batch)
                     steps += len(batch)
-                    if steps > limits.REVIEW_STEPS:
+                    if steps > REVIEW_STEPS:
                         return found, scope.name
         return found, None
 

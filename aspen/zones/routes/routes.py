@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import islice
+from typing import Final
 
 import msgspec
 import structlog
@@ -84,6 +85,9 @@ from aspen.zones.user_zone import export_zone, read_owner, read_user_type
 from aspen.zones.variants.stage import require_view
 
 log = structlog.get_logger("aspen.http")
+
+# An export yields to the event loop after `ZONE_EXPORT_LINES` lines, or once they have this total length.
+ZONE_EXPORT_CHARS: Final = 65_536
 
 
 class ZoneRoutes:
@@ -530,7 +534,7 @@ def _encode_parts(chunks: Iterator[str]) -> Iterator[bytes]:
     part = bytearray()
     while batch := _next_batch(chunks):
         part += "".join(batch).encode()
-        if len(part) < limits.ZONE_EXPORT_CHARS:
+        if len(part) < ZONE_EXPORT_CHARS:
             yield b""
         else:
             yield bytes(part)
@@ -545,7 +549,7 @@ def _next_batch(chunks: Iterator[str]) -> list[str]:
     for chunk in islice(chunks, limits.ZONE_EXPORT_LINES):
         batch.append(chunk)
         length += len(chunk)
-        if length >= limits.ZONE_EXPORT_CHARS:
+        if length >= ZONE_EXPORT_CHARS:
             break
     return batch
 

@@ -57,6 +57,10 @@ _DNS_TRANSFER_BUFFER_BYTES: Final = 1_048_576
 # The timeout for connecting to a primary.
 _DNS_TRANSFER_CONNECT_MS: Final = 5_000
 
+# A full transfer is buffered in memory up to this size, and in a temporary file beyond it.
+DNS_TRANSFER_SPOOL_BYTES: Final = 1_048_576
+
+
 _HEADER: Final = struct.Struct(">HHHHHH")
 _RECORD: Final = struct.Struct(">HHIH")
 _OPT_WITH_EXPIRE: Final = opt_record(
@@ -141,7 +145,7 @@ class IncomingTransfer:
         self._expire_option_s: int | None = None
         self._verifier: AnswerVerifier | None = None
         self._spool = tempfile.SpooledTemporaryFile(  # noqa: SIM115  `__aexit__` closes it.
-            limits.DNS_TRANSFER_SPOOL_BYTES, dir=client.folder
+            DNS_TRANSFER_SPOOL_BYTES, dir=client.folder
         )
         """The messages of a full transfer, each prefixed with its length."""
         self.is_connected = False
@@ -246,7 +250,7 @@ class IncomingTransfer:
 
     def _write_to_spool(self, message: bytes) -> None:
         self._spool.write(len(message).to_bytes(2, "big") + message)
-        if self._received_bytes > limits.DNS_TRANSFER_SPOOL_BYTES:
+        if self._received_bytes > DNS_TRANSFER_SPOOL_BYTES:
             disk = os.fstatvfs(self._spool.fileno())
             free_bytes = disk.f_bavail * disk.f_frsize
             if free_bytes < self._received_bytes:  # Leave room to store the zone in the replica too.

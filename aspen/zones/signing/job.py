@@ -75,6 +75,11 @@ _CHUNK_RECORDS: Final = limits.ZONE_STAGE_RECORDS // 4
 _FORBIDDEN_AT_APEX: Final = DNSSEC_TYPES | GENERATED_TYPES
 _NO_VIEW: Final = ""
 
+# When a whole zone is signed, the signatures of this many variants are uploaded early even if they would fit
+# in the command, provided that each has more than this many names.
+_VARIANT_EARLY_STAGES: Final = 4
+VARIANT_EARLY_STAGE_NAMES: Final = 200
+
 
 class Import(NamedTuple):
     """An import that replaces the records of a signed zone."""
@@ -210,11 +215,11 @@ class SigningJob:
         while most stages are free.
         """
         views = sorted(chains, key=lambda view: len(chains[view]))
-        longest = views[-limits.VARIANT_EARLY_STAGES :]
+        longest = views[-_VARIANT_EARLY_STAGES:]
         inline: list[Nodes] = []
         for view in views:
             chain = chains[view]
-            is_slow = view in longest and len(chain) > limits.VARIANT_EARLY_STAGE_NAMES
+            is_slow = view in longest and len(chain) > VARIANT_EARLY_STAGE_NAMES
             if (is_slow and self._are_most_stages_free()) or not fits_in_command(*inline, chain):
                 yield view, chain
             else:

@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from aspen.base import limits
 from aspen.dns.dnssec.resign import ChangedZone, resign
 from aspen.dns.dnssec.signer import ZoneSigner
 from aspen.dns.zones.variants import combine, dname_above, redirects
@@ -28,6 +27,15 @@ from aspen.state.zones.commands import (
 )
 from aspen.state.zones.reader import LmdbZone
 from aspen.state.zones.variant_reader import VariantZone
+
+# The changes to a variant travel in the command itself if they have at most this many names and bytes.
+# Otherwise the whole variant is uploaded in chunks.
+VARIANT_INLINE_NAMES: Final = 4_000
+_VARIANT_INLINE_BYTES: Final = 500_000
+
+# If the signatures for such changes are larger than this, all signatures of the variant are uploaded.
+VARIANT_INLINE_DNSSEC_BYTES: Final = 2_000_000
+
 
 Nodes = Mapping[bytes, Node]
 """Nodes by owner name. In a set of changes, an empty node removes the name."""
@@ -66,9 +74,9 @@ def dnssec_chunk_type(nsec3param: bytes) -> type[ZoneChunk]:
 
 def fits_in_command(*layers: Nodes) -> bool:
     """Return True if these nodes are few enough to be sent in a command, and don't need to be staged."""
-    if sum(map(len, layers)) > limits.VARIANT_INLINE_NAMES:
+    if sum(map(len, layers)) > VARIANT_INLINE_NAMES:
         return False
-    return sum(map(_encoded_size, layers)) <= limits.VARIANT_INLINE_BYTES
+    return sum(map(_encoded_size, layers)) <= _VARIANT_INLINE_BYTES
 
 
 def _encoded_size(nodes: Nodes) -> int:
@@ -146,7 +154,7 @@ class VariantSigner:
         if draft.is_whole:
             return self.new_chain(draft.records), chunk_type
         changes = self.update_chain(draft.view, draft.records)
-        if _encoded_size(changes) <= limits.VARIANT_INLINE_DNSSEC_BYTES:
+        if _encoded_size(changes) <= VARIANT_INLINE_DNSSEC_BYTES:
             return changes, None
         # Few records can affect many links, for example by delegating a large part of the zone.
         own = VariantZone(self._zone, draft.view).own

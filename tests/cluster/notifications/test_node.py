@@ -14,7 +14,7 @@ from tests.cluster.notifications.pair import running_pair
 from tests.support.cli.documented import blocks_for
 from tests.support.cli.runner import aspen
 from tests.support.destinations import store_destination
-from tests.support.real_node import COOKIE, node_in_thread, real_node, url_of
+from tests.support.real_node import COOKIE, node_in_thread, real_node, set_limit, url_of
 from tests.support.receivers import SECRET
 from tests.support.waiting import eventually
 
@@ -22,14 +22,16 @@ pytestmark = pytest.mark.slow
 
 INCIDENT = ["Aspen: 1 new problem", "Aspen: 1 problem resolved"]
 OTHER_SECRET = "91b4-another-secret-for-the-tests"
+DELAY_MS = 50
+LASTING_MS = 1_000
 
 
 @pytest.fixture(autouse=True)
 def short_delays(monkeypatch):
     for name in ("POLL", "GROUP", "INTERVAL", "RETRY", "REENCRYPT"):
-        monkeypatch.setattr(limits, f"NOTIFICATION_{name}_MS", 50)
-    monkeypatch.setattr(limits, "NOTIFICATION_LASTING_MS", 1_000)
-    monkeypatch.setattr(limits, "PROBLEMS_REUSE_MS", 0)
+        set_limit(monkeypatch, f"NOTIFICATION_{name}_MS", DELAY_MS)
+    monkeypatch.setattr("aspen.cluster.notifications.core.policy.NOTIFICATION_LASTING_MS", LASTING_MS)
+    monkeypatch.setattr("aspen.node.problems.PROBLEMS_REUSE_MS", 0)
 
 
 async def problem_codes(node):
@@ -94,7 +96,7 @@ async def test_incident_outlasts_a_leader_and_a_failing_destination(tmp_path, we
         await first.control.transfer_leader(2)
         await observed.polls(10)
         index = second.consensus.driver.applied_index
-        await observed.polls(2 * limits.NOTIFICATION_LASTING_MS // limits.NOTIFICATION_POLL_MS)
+        await observed.polls(2 * LASTING_MS // DELAY_MS)
         assert second.consensus.driver.applied_index == index
         observed.is_failing = False
         await eventually(lambda: len(webhook.titles) >= 2)
@@ -134,7 +136,7 @@ async def test_two_voters_are_announced_only_once_the_cluster_has_lost_a_member(
     async with running_pair(tmp_path) as (first, _second, observed), NodeClient(url_of(first)) as client:
         await client.notification_add(webhook.url)
         assert "voters_missing" in await problem_codes(first)
-        await observed.polls(2 * limits.NOTIFICATION_LASTING_MS // limits.NOTIFICATION_POLL_MS)
+        await observed.polls(2 * LASTING_MS // DELAY_MS)
         assert not webhook.messages
         await first.control.add_learner(3, Identity.generate().endpoint_id, ())
         await first.control.remove(3)
@@ -158,7 +160,7 @@ async def test_node_says_that_apprise_hangs_or_is_missing(tmp_path, monkeypatch)
         url = f"json://127.0.0.1:{silent.getsockname()[1]}"
         async with real_node(tmp_path) as node, NodeClient(url_of(node)) as client:
             await client.notification_add(url)
-            monkeypatch.setattr(limits, "NOTIFICATION_SEND_MS", 100)
+            monkeypatch.setattr("aspen.cluster.notifications.sender.NOTIFICATION_SEND_MS", 100)
             assert "didn't finish" in (await client.notification_test("json")).failure
 
             monkeypatch.setattr("aspen.cluster.notifications.sender.find_spec", lambda _name: None)

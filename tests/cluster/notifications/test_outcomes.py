@@ -5,12 +5,12 @@ import threading
 
 import pytest
 
-from aspen.base import limits
 from aspen.cluster.notifications import worker
 from aspen.cluster.notifications.core.messages import Message, compose_test
 from aspen.cluster.notifications.sender import Job, Sender
 from tests.support.e2e.ports import free_port
 from tests.support.programs import needs
+from tests.support.real_node import set_limit
 from tests.support.receivers import GONE, HOST, SECRET, PrivateCa, running_webhook
 
 MESSAGE = compose_test("ns1")
@@ -48,7 +48,7 @@ def test_status_tells_whether_the_message_may_have_arrived(webhook, status, reac
 
 @pytest.mark.parametrize("limit", ["NOTIFICATION_RESPONSE_MS", "NOTIFICATION_DELIVERY_MS"])
 def test_silence_leaves_the_outcome_unknown_once_the_message_is_sent(monkeypatch, limit):
-    monkeypatch.setattr(limits, limit, 1_000)
+    set_limit(monkeypatch, limit, 1_000)
     with socket.create_server((HOST, 0)) as silent:
         url = f"json://{HOST}:{silent.getsockname()[1]}"
         assert deliver(url) == ("unknown", "the server didn't answer in time")
@@ -56,7 +56,7 @@ def test_silence_leaves_the_outcome_unknown_once_the_message_is_sent(monkeypatch
 
 def test_message_reaches_nobody_without_a_connection(monkeypatch):
     assert deliver(f"json://{HOST}:{free_port()}")[0] == "nobody"
-    monkeypatch.setattr(limits, "NOTIFICATION_DELIVERY_MS", 1_000)
+    monkeypatch.setattr("aspen.cluster.notifications.worker.NOTIFICATION_DELIVERY_MS", 1_000)
     with socket.create_server((HOST, 0)) as silent:
         url = f"mailto://{HOST}:{silent.getsockname()[1]}?from=aspen@example.com"
         assert deliver(url) == ("nobody", "the server didn't answer in time")

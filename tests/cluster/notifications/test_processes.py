@@ -4,7 +4,8 @@ import time
 
 import pytest
 
-from aspen.base import limits
+from aspen.cluster.notifications.core.policy import NOTIFICATION_LASTING_MS
+from aspen.node.notifications import NOTIFICATION_POLL_MS
 from tests.support.e2e.cluster import running
 from tests.support.receivers import SECRET
 from tests.support.waiting import wait_until
@@ -12,7 +13,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 INCIDENT = ["Aspen: 1 new problem", "Aspen: 1 problem resolved"]
-DELAY_S = (limits.NOTIFICATION_LASTING_MS + 3 * limits.NOTIFICATION_POLL_MS) / 1_000
+DELAY_S = (NOTIFICATION_LASTING_MS + 3 * NOTIFICATION_POLL_MS) / 1_000
 """Any message that is due has arrived after this long."""
 
 
@@ -51,7 +52,7 @@ def test_lost_leader_is_reported_once_across_another_change_of_leader(nodes, exp
 def test_rolling_restart_sends_nothing(nodes, expect):
     for node in nodes:
         node.stop()
-        time.sleep(limits.NOTIFICATION_LASTING_MS / 2_000)  # The machine reboots.
+        time.sleep(NOTIFICATION_LASTING_MS / 2_000)  # The machine reboots.
         nodes.restore()
     time.sleep(DELAY_S)
     expect([])

@@ -8,7 +8,6 @@ from random import Random
 import msgspec
 import pytest
 
-from aspen.base import limits
 from aspen.dns.wire.name import name_from_text
 from aspen.nameserver.queries.core.statistics import Statistics
 from aspen.nameserver.queries.core.summary import (
@@ -23,6 +22,7 @@ from aspen.nameserver.queries.core.summary import (
 )
 from aspen.nameserver.queries.core.table import Table
 from aspen.nameserver.queries.core.text import ClientPrefixes
+from aspen.nameserver.queries.exchange import QUERY_SUMMARY_ROWS
 from aspen.nameserver.query_sampler import Thinner
 from tests.support.real_node import set_limit
 from tests.support.tiers import scaled
@@ -45,7 +45,7 @@ def counted(*queries, bits=()):
     return statistics
 
 
-def summary_of(statistics, window="5m", now_s=START, limit=limits.QUERY_SUMMARY_ROWS, **selection):
+def summary_of(statistics, window="5m", now_s=START, limit=QUERY_SUMMARY_ROWS, **selection):
     *_, summary = statistics.summarize(window, Selection(**selection), limit, now_s)
     return summary
 

@@ -5,7 +5,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from aspen.base.limits import BOOTSTRAP_TICK_MS
+from aspen.node.bootstrap import BOOTSTRAP_TICK_MS
 from aspen.peers.discovery.core import bootstrap
 from aspen.peers.discovery.core.bootstrap import (
     BootstrapCore,

@@ -5,7 +5,6 @@ import time
 
 import pytest
 
-from aspen.base import limits
 from aspen.config import IrohConfig
 from aspen.config.joined import read_joined
 from aspen.errors import ControlPlaneError, JoinError
@@ -23,7 +22,7 @@ RECORD_FILE = "founding.json"
 @pytest.fixture
 def start(nodes, monkeypatch):
     """Return a function that starts a node with the secret, the cluster size and the first two addresses."""
-    monkeypatch.setattr(limits, "BOOTSTRAP_SETTLE_MS", 300)
+    monkeypatch.setattr("aspen.peers.discovery.core.bootstrap.BOOTSTRAP_SETTLE_MS", 300)
 
     def start(i: int, size: int, **settings):
         iroh = IrohConfig(enable_mdns=False, bootstrap_nodes=[f"{HOST}:{port}" for port in start.ports[:2]])

@@ -3,10 +3,12 @@
 import pytest
 
 from aspen.base import limits
-from aspen.base.limits import BOOTSTRAP_CONTACTS, HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
+from aspen.base.limits import HOST_CHARS, RAFT_MEMBERS, RAFT_NODE_ID
 from aspen.errors import InputError
 from aspen.peers.discovery.core import bootstrap
 from aspen.peers.discovery.core.bootstrap import (
+    BOOTSTRAP_ALIVE_MS,
+    BOOTSTRAP_CONTACTS,
     BOOTSTRAP_FRAME_BYTES,
     BOOTSTRAP_MAX_BALLOT,
     BootstrapCore,
@@ -203,9 +205,7 @@ def test_only_the_lowest_keys_are_tracked():
     core.tick(2_000, ())
     ((_, proposal), _) = sent(core, Propose)
     assert [seat.endpoint_id for seat in proposal.seats] == [first, *others[:2]]
-    core.receive(
-        others[-1], Presence(3, 0, ()), limits.BOOTSTRAP_ALIVE_MS + 1
-    )  # Expired nodes free their slots.
+    core.receive(others[-1], Presence(3, 0, ()), BOOTSTRAP_ALIVE_MS + 1)  # Expired nodes free their slots.
     assert core.waiting_count == 2
 
 

@@ -14,7 +14,9 @@ from aspen.peers.discovery.core import gossip
 from aspen.peers.discovery.core.gossip import (
     GOSSIP_AUTHOR_PER_MINUTE,
     GOSSIP_INVALID_PER_MINUTE,
+    GOSSIP_MAX_AGE_MS,
     GOSSIP_MESSAGE_BYTES,
+    GOSSIP_RECENT_MS,
     GOSSIP_TOTAL_PER_MINUTE,
     Disconnect,
     Gossip,
@@ -102,8 +104,8 @@ def test_accepted_announcement_is_stored_and_forwarded_while_recent(gossiper):
     gossiper.receive_announcement()
     assert gossiper.core.known[AUTHOR].announcement == announcement()
     assert gossip.AnnouncementReceived(announcement()) in gossiper.core.events()
-    assert gossiper.offers(START_MS + limits.GOSSIP_RECENT_MS) == {announcement()}
-    assert gossiper.offers(START_MS + limits.GOSSIP_RECENT_MS + 1) == set()
+    assert gossiper.offers(START_MS + GOSSIP_RECENT_MS) == {announcement()}
+    assert gossiper.offers(START_MS + GOSSIP_RECENT_MS + 1) == set()
     assert AUTHOR in gossiper.core.known
 
 
@@ -120,7 +122,7 @@ def test_only_unseen_messages_are_requested(gossiper):
     [
         ({"topic": b"x" * 32}, "topic"),
         ({"endpoint_id": OWN}, "own"),
-        ({"timestamp_us": NOW_US - (limits.GOSSIP_MAX_AGE_MS + 1) * 1_000}, "stale"),
+        ({"timestamp_us": NOW_US - (GOSSIP_MAX_AGE_MS + 1) * 1_000}, "stale"),
         ({"timestamp_us": NOW_US + (limits.GOSSIP_MAX_SKEW_MS + 1) * 1_000}, "future"),
         ({"node_id": 4}, "node_id"),
         ({"signer": SENDER}, "signature"),

@@ -16,6 +16,7 @@ from aspen.config.joined import JOINED_FILE, Joined, read_joined, write_joined
 from aspen.config.sources import load_config
 from aspen.errors import ConfigError, ControlPlaneError, InputError, JoinError
 from aspen.identity import ClusterSecret, Identity
+from aspen.node.join_server import JOIN_TICKET_CLIENTS
 from aspen.node.node import reload
 from aspen.peers.discovery.core.gossip import TOPIC_CONTEXT, Peer
 from aspen.peers.discovery.core.join import JoinRequest, Ticket, decode_answer, encode, parse_ticket
@@ -28,7 +29,7 @@ from tests.support.discovery.whole_nodes import (
     voters,
 )
 from tests.support.net.peers import soon, visitor
-from tests.support.real_node import COOKIE, url_of
+from tests.support.real_node import COOKIE, set_limit, url_of
 from tests.support.waiting import OUTLASTS_STALL_MS, eventually
 
 pytestmark = pytest.mark.thorough
@@ -282,7 +283,7 @@ async def test_removal_invalidates_the_node_and_tickets_it_may_have_seen(nodes, 
 def stranger(member, stack, monkeypatch):
     """Return a function that connects a client that skips local ticket checks, to test the member's."""
     for limit in ("NET_DIAL_MS", "NET_HANDSHAKE_MS"):  # Concurrent handshakes are slow on a busy machine.
-        monkeypatch.setattr(limits, limit, 120_000)
+        set_limit(monkeypatch, limit, 120_000)
 
     async def dial():
         key = member.identity.endpoint_id
@@ -302,7 +303,7 @@ async def request_join(stranger, ticket: str = "aspensigned"):
 
 @pytest.fixture
 def strict(monkeypatch):
-    monkeypatch.setattr(limits, "JOIN_REFUSED_PER_MINUTE", 1)
+    monkeypatch.setattr("aspen.node.join_server.JOIN_REFUSED_PER_MINUTE", 1)
 
 
 async def test_invalid_tickets_are_rate_limited(strict, nodes, member, stranger, assert_join_fails):
@@ -366,14 +367,14 @@ async def test_a_signed_ticket_does_not_fetch_a_later_cluster_secret(member, str
 
 async def test_ticket_clients_are_limited_and_time_out_independently(member, stranger, monkeypatch):
     """One client's timeout doesn't disconnect clients that connected at another time."""
-    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
-    waiting = [await stranger() for _ in range(limits.JOIN_TICKET_CLIENTS - 1)]
+    monkeypatch.setattr("aspen.node.join_server.JOIN_REQUEST_TIMEOUT_MS", 120_000)
+    waiting = [await stranger() for _ in range(JOIN_TICKET_CLIENTS - 1)]
     await eventually(lambda: all(client.paths() for client in waiting))
-    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 500)
+    monkeypatch.setattr("aspen.node.join_server.JOIN_REQUEST_TIMEOUT_MS", 500)
     silent = await stranger()
     await silent.wait_for_refusal("timeout")  # A client that sends no request is disconnected.
     assert all(client.endpoint.is_connected_to(client.member_key) for client in waiting)
-    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", OUTLASTS_STALL_MS)
+    monkeypatch.setattr("aspen.node.join_server.JOIN_REQUEST_TIMEOUT_MS", OUTLASTS_STALL_MS)
     idle_stream = await waiting[0].channel.open_stream(silent.member_key)
     assert "could not handle the request in time" in decode_answer(await soon(idle_stream.receive())).reason
     assert (await request_join(waiting[0])).code == "malformed"
@@ -382,7 +383,7 @@ async def test_ticket_clients_are_limited_and_time_out_independently(member, str
     )  # The client got its response but stayed connected too long.
     assert tracked_peers(member)[1] == len(waiting) - 1
 
-    monkeypatch.setattr(limits, "JOIN_REQUEST_TIMEOUT_MS", 120_000)
+    monkeypatch.setattr("aspen.node.join_server.JOIN_REQUEST_TIMEOUT_MS", 120_000)
     for _ in range(2):
         await eventually((await stranger()).paths)
     await (await stranger()).wait_for_refusal("too_many")

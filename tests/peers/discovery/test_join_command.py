@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from aspen.base.limits import RAFT_COMPACT_ENTRIES
+from aspen.raft.shell.log_files import RAFT_COMPACT_ENTRIES
 from tests.support.e2e.clients import sign
 from tests.support.e2e.cluster import COOKIE, Cluster, NodeProcess, running
 from tests.support.e2e.forked import ASPEN, run_aspen

@@ -149,7 +149,7 @@ def test_bootstrap_hosts_with_and_without_a_port():
 
 
 async def test_dead_or_failing_source_does_not_block_others(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.LOOKUP_MIN_MS", 5)
+    monkeypatch.setattr("aspen.peers.discovery.lookups.LOOKUP_MIN_MS", 5)
     effects = (asyncio.Event().wait, RuntimeError("a bug"), UNREACHABLE, lambda: True)
     dead, *others = (AsyncMock(side_effect=effect) for effect in effects)
     async with polling([dead, *others], lambda: True, found := Mock()):

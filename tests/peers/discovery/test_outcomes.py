@@ -92,7 +92,7 @@ async def test_waiting_node_names_each_mistake(nodes, bad_hosts, wait_for_cluste
 
 
 async def test_running_node_names_each_mistake(nodes, bad_hosts, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.INIT_SEARCH_MS", 0)  # The other cluster would prevent `init`.
+    monkeypatch.setattr("aspen.node.bootstrap.INIT_SEARCH_MS", 0)  # The other cluster would prevent `init`.
     mistakes = bad_hosts | {
         await start_stranger(nodes, OTHER_SECRET): ("has another cluster secret", "set the same secret"),
         await start_stranger(nodes, COOKIE): ("belongs to another cluster", "different secret"),

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from aspen.base.limits import GOSSIP_NODE_TTL_MS
+from aspen.peers.discovery.core.gossip import GOSSIP_NODE_TTL_MS
 from tests.support.e2e.cluster import Cluster, NodeProcess, started
 from tests.support.e2e.forked import run_aspen
 from tests.support.waiting import wait_until

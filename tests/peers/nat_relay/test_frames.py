@@ -6,10 +6,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.base.limits import RELAY_DATAGRAM_BYTES, RELAY_FRAME_BYTES
+from aspen.base.limits import RELAY_FRAME_BYTES
 from aspen.errors import ConfigError, RelayError
 from aspen.peers.nat_relay import core
-from aspen.peers.nat_relay.core import Datagram, Gone, Hub, Refused, RelayLimits, decode_frame, encode_frame
+from aspen.peers.nat_relay.core import (
+    RELAY_DATAGRAM_BYTES,
+    Datagram,
+    Gone,
+    Hub,
+    Refused,
+    RelayLimits,
+    decode_frame,
+    encode_frame,
+)
 from tests.support.nat_relay.peers import limited
 
 _KEY = st.binary(min_size=32, max_size=32)

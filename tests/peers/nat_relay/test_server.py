@@ -10,10 +10,9 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from aspen.base.limits import RELAY_DATAGRAM_BYTES
 from aspen.errors import ConfigError
 from aspen.identity import Identity
-from aspen.peers.nat_relay.core import Datagram, Gone
+from aspen.peers.nat_relay.core import RELAY_DATAGRAM_BYTES, Datagram, Gone
 from aspen.peers.nat_relay.server import RELAY_HANDSHAKES_PER_ADDRESS
 from tests.support.nat_relay.peers import COOKIE, macs
 from tests.support.net.peers import soon

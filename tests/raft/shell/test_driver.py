@@ -129,7 +129,7 @@ def fill_disk(member: Member, monkeypatch) -> None:
 
 
 async def test_leader_with_full_disk_hands_over_and_recovers(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.RAFT_DISK_FULL_RETRY_MS", 20)
+    monkeypatch.setattr("aspen.raft.shell.writer.RAFT_DISK_FULL_RETRY_MS", 20)
     async with cluster(tmp_path) as members:
         await put(members[1], b"before", b"v")
         full = members[1]
@@ -195,9 +195,9 @@ async def fall_behind(members: dict[int, Member], tmp_path, *stream_breaks_after
 def short_log(monkeypatch):
     """Compact early, and split snapshots into many chunks."""
     monkeypatch.setattr(Member, "log_keep_entries", 20)
-    monkeypatch.setattr("aspen.base.limits.RAFT_COMPACT_ENTRIES", 8)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_COMPACT_ENTRIES", 8)
     monkeypatch.setattr(snapshot, "SNAPSHOT_CHUNK_BYTES", 1_000)
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_RETRY_MS", 1)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_RETRY_MS", 1)
 
 
 @pytest.mark.usefixtures("short_log")
@@ -216,8 +216,8 @@ async def test_lagging_member_receives_a_snapshot(tmp_path, members):
 
 
 async def test_unfetched_snapshot_is_offered_again(tmp_path, monkeypatch, short_log):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_OFFER_MS", 50)
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_TRIES", 1)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_OFFER_MS", 50)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
         back = await fall_behind(members, tmp_path, 0, 0)  # the first two transfers fail immediately
         await back.until(lambda: back.kv.get(b"k119") is not None)
@@ -225,19 +225,19 @@ async def test_unfetched_snapshot_is_offered_again(tmp_path, monkeypatch, short_
 
 
 async def test_an_ignored_offer_is_repeated(tmp_path, monkeypatch, short_log, members):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_OFFER_MS", 3_600_000)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_OFFER_MS", 3_600_000)
     back = await fall_behind(members, tmp_path)
     with monkeypatch.context() as lost:
         lost.setattr(back.consensus.shell.snapshot_receiver, "begin", begin := Mock())
         await members[1].until(lambda: begin.called)
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_REQUEST_TIMEOUT_MS", 50)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_REQUEST_TIMEOUT_MS", 50)
     await back.until(lambda: back.replaced)
 
 
 async def test_no_room_for_a_snapshot_is_a_disk_fault(tmp_path, monkeypatch, short_log, members):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_OFFER_MS", 3_600_000)
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_DISK_FULL_MS", 300)
-    monkeypatch.setattr("aspen.base.limits.DISK_REPORT_MS", 20)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_OFFER_MS", 3_600_000)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_DISK_FULL_MS", 300)
+    monkeypatch.setattr("aspen.raft.shell.disk_faults.DISK_REPORT_MS", 20)
     leader = members[1]
     with monkeypatch.context() as full:
         full.setattr("aspen.raft.shell.snapshots.write_chunk", Mock(side_effect=StorageFull("no space left")))
@@ -247,8 +247,8 @@ async def test_no_room_for_a_snapshot_is_a_disk_fault(tmp_path, monkeypatch, sho
 
 
 async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, short_log, members):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_OFFERS", 1)
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_OFFER_MS", 3_600_000)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_OFFERS", 1)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_OFFER_MS", 3_600_000)
     back = await fall_behind(members, tmp_path)
     await back.until(lambda: back.replaced)
     learner = Member(4, tmp_path / "4", back.network)
@@ -258,7 +258,7 @@ async def test_an_installed_snapshot_frees_its_offer(tmp_path, monkeypatch, shor
 
 @pytest.mark.parametrize("how", ["restarted", "unreachable"])
 async def test_lost_snapshot_offer_is_replaced_immediately(tmp_path, monkeypatch, short_log, how):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_TRIES", 1)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_TRIES", 1)
     async with cluster(tmp_path) as members:
         back = await fall_behind(members, tmp_path, 0)
         leader = members[1]

@@ -131,8 +131,8 @@ def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     acknowledged = 0
     images = []
     disk = Disk(dice, lambda image: images.append((acknowledged, len(model), image)))
-    monkeypatch.setattr("aspen.base.limits.RAFT_LOG_ALLOCATE_BYTES", 8 * SECTOR)
-    monkeypatch.setattr("aspen.base.limits.RAFT_COMPACT_ENTRIES", 12)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_LOG_ALLOCATE_BYTES", 8 * SECTOR)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_COMPACT_ENTRIES", 12)
     monkeypatch.setattr(os, "fdatasync", lambda _: None)
     monkeypatch.setattr(os, "fsync", lambda _: None)
     with monkeypatch.context() as patch:
@@ -228,7 +228,7 @@ def test_a_file_grows_until_there_is_room_for_another(tmp_path, monkeypatch):
     full = Mock(side_effect=OSError(errno.ENOSPC, "no space"))
     log = LogFiles(tmp_path)
     entries = tuple(Entry(1, index) for index in (1, 2, 3))
-    monkeypatch.setattr("aspen.base.limits.RAFT_COMPACT_ENTRIES", 2)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_COMPACT_ENTRIES", 2)
     log.write(HardState(1, 1, 2), entries[:2])
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", full)

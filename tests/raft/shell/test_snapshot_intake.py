@@ -37,7 +37,7 @@ async def test_offer_received_during_a_fetch_is_not_lost(tmp_path):
 
 
 async def test_a_transfer_is_not_superseded_in_the_middle_of_a_slow_frame(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_SUPERSEDE_MS", 1)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_SUPERSEDE_MS", 1)
     frames = asyncio.Queue()
     stream = Mock(send=AsyncMock(), receive=frames.get, moved_bytes=Mock(side_effect=itertools.count(1)))
     store = Store.open(tmp_path)
@@ -78,7 +78,7 @@ async def test_an_offer_lasts_while_the_member_takes_buffered_data(tmp_path, tur
 
 
 async def test_a_slow_snapshot_ends_its_transaction_and_can_still_resume(tmp_path, turn_clock, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_RESUME_BYTES", 1_000_000)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_RESUME_BYTES", 1_000_000)
     store = Store.open(tmp_path)
     with store.write() as txn:
         for number in range(6):  # Each of these is a chunk.
@@ -109,7 +109,7 @@ async def test_a_slow_snapshot_ends_its_transaction_and_can_still_resume(tmp_pat
 
 
 async def test_a_new_leader_supersedes_a_transfer_without_progress(tmp_path, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.SNAPSHOT_SUPERSEDE_MS", 10)
+    monkeypatch.setattr("aspen.raft.shell.snapshots.SNAPSHOT_SUPERSEDE_MS", 10)
     answers = [msgpack.encode(Manifest(True)), b""]
 
     async def open_stream(node_id: int) -> Mock:

@@ -109,7 +109,7 @@ def test_corruption_is_distinguished_from_a_torn_write(store):
 
 
 def test_corruption_in_an_older_file_is_found_on_read(store, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.RAFT_COMPACT_ENTRIES", 4)
+    monkeypatch.setattr("aspen.raft.shell.log_files.RAFT_COMPACT_ENTRIES", 4)
     log = RaftStorage(store)
     for index in range(1, 6):
         append(log, entries(index, 1))

@@ -19,7 +19,7 @@ from aspen.client import CheckConfig
 from aspen.deterministic import DeterministicCluster
 from aspen.errors import KeyValueStoreError, ProposalError
 from aspen.operations.registry import read_instances
-from aspen.services.checks.ballot import BallotPublisher
+from aspen.services.checks.ballot import CHECK_LEASE_MS, BallotPublisher
 from aspen.services.checks.core.verdicts import ProbeResult, VerdictTracker
 from aspen.services.checks.leader import DecisionTask
 from aspen.services.checks.store import CHECK_CONFIGS, CheckStore
@@ -214,7 +214,7 @@ class CheckSimulation:
 
     def check_safety(self) -> None:
         # A connected voter's former verdict soon stops counting. That of any other ends with its lease.
-        is_calm_for_a_lease = self.now_ms - self.disturbed_ms > limits.CHECK_LEASE_MS + REACTION_MS
+        is_calm_for_a_lease = self.now_ms - self.disturbed_ms > CHECK_LEASE_MS + REACTION_MS
         connected = self.connected_majority()
         for (node_id, _), history in self.seen.items():
             while node_id in connected and len(history) > 1 and self.now_ms - history[1][1] > REACTION_MS:
@@ -274,9 +274,9 @@ async def simulate(seed: int, size: int, duration_ms: int) -> Counter[str]:
             world.heal()
             world.bad_routes.clear()
             # Let the verdicts settle, and the leases of crashed voters expire.
-            await world.run(limits.CHECK_LEASE_MS + REACTION_MS, with_faults=False)
+            await world.run(CHECK_LEASE_MS + REACTION_MS, with_faults=False)
             last_index = world.cluster.leader.last_index
-            await world.run(limits.CHECK_LEASE_MS + REACTION_MS, with_faults=False)
+            await world.run(CHECK_LEASE_MS + REACTION_MS, with_faults=False)
             assert world.cluster.leader.last_index == last_index, "the log grows while nothing changes"
     finally:
         for voter in world.voters.values():

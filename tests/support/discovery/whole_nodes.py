@@ -56,8 +56,8 @@ async def nodes(tmp_path):
 @pytest.fixture
 def fast_replacement(monkeypatch):
     """Allow unreachable voters to be replaced within seconds."""
-    monkeypatch.setattr("aspen.base.limits.REPLACE_AFTER_MIN_S", 1)
-    monkeypatch.setattr("aspen.base.limits.REPLACE_ANNOUNCE_MS", 500)
+    monkeypatch.setattr("aspen.config.cluster.REPLACE_AFTER_MIN_S", 1)
+    monkeypatch.setattr("aspen.cluster.replacement.REPLACE_ANNOUNCE_MS", 500)
     monkeypatch.setattr("aspen.cluster.replacement.VoterReplacement.interval_ms", 100)
 
 

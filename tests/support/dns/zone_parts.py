@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 from unittest.mock import Mock, patch
 
-from aspen.base import limits
 from aspen.cluster.health.checks import SECONDARY_ZONES
 from aspen.cluster.health.endpoints import group_by_check
 from aspen.dns.answer.respond import DnsTransport
@@ -22,6 +21,7 @@ from aspen.node.zones import check_secondary_zones
 from aspen.operations.zone_data import ChangeChannel
 from aspen.state.zones.commands import Author
 from aspen.zones.edit.commit import ZoneCommitter
+from aspen.zones.primary import notify
 from aspen.zones.primary.notify import Notifier, NotifyRecorder
 from aspen.zones.secondary.admin import SecondaryZoneAdmin
 from aspen.zones.secondary.refresh import ZoneRefresher
@@ -79,7 +79,7 @@ class NotifyingLeader(Leader):
 
     def begin(self, *keys: Any, delay_ms: int = 5, retry_min_ms: int = 60_000) -> None:
         """Start the notifier. The limits stay patched until `patch.stopall`."""
-        patch.multiple(limits, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
+        patch.multiple(notify, NOTIFY_DELAY_MS=delay_ms, NOTIFY_RETRY_MIN_MS=retry_min_ms).start()
         known = {key.name: key for key in keys}
         self.start(notifier := Notifier(self.zones, known, self.leading_term, time.time, ()))
         self.sent_and_answered = lambda: (notifier.sent, notifier.answered)

@@ -20,6 +20,7 @@ from multiprocessing import forkserver
 from pathlib import Path
 
 from tests.support.e2e.processes import end_with_parent
+from tests.support.overrides import home_of, modules_with
 
 ASPEN = (sys.executable, "-m", "aspen.cli.main")
 """The command that runs Aspen without forking."""
@@ -32,6 +33,7 @@ _MODULES = (
     "cli.node.run",
     "cli.node.service",
     "node",
+    "node.bootstrap",
     "node.node",
     "client",
 )
@@ -99,19 +101,19 @@ def run_aspen(*arguments: str, environment=None, given="", timeout_s=60.0, check
 
 
 def with_limits(**limits: float) -> Callable[[], None]:
-    """Return an `enter` function that overrides values of `aspen.base.limits`."""
+    """Return an `enter` function that overrides limits, wherever they are defined."""
     # The forked processes import this module too, and don't need pytest.
     from tests.support.compiled_constants import check_override
 
     for name in limits:
-        check_override("aspen.base.limits", name)
+        check_override(home_of(name), name)
     return partial(_set_limits, limits)
 
 
 def _set_limits(limits: Mapping[str, float]) -> None:
-    for name, module in sys.modules.items():
-        if name.startswith("aspen."):
-            vars(module).update({limit: value for limit, value in limits.items() if limit in vars(module)})
+    for name, value in limits.items():
+        for module in modules_with(name):
+            setattr(module, name, value)
 
 
 _CLONE_NEWNS = 0x2_0000
@@ -158,7 +160,9 @@ def _run(arguments: list[str], environment: dict[str, str], streams: tuple, new_
     faulthandler.enable()
     sys.argv = [ASPEN[-1], *arguments]
     sys.orig_argv = [*ASPEN, *arguments]  # a node uses these to restart itself
-    _set_limits({"INIT_SEARCH_MS": 0})  # The tests' clusters share a secret, and most don't lose a node.
+    bootstrap = sys.modules["aspen.node.bootstrap"]
+    assert hasattr(bootstrap, "INIT_SEARCH_MS")
+    bootstrap.INIT_SEARCH_MS = 0  # The tests' clusters share a secret, and most don't lose a node.
     if enter is not None:
         enter()
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 
-from aspen.base.limits import STORE_SYNC_MS
+from aspen.state.store.durable_root import STORE_SYNC_MS
 from tests.support.faults import checker
 from tests.support.faults.availability import OUTAGE_S, HealthyTime, Outages
 from tests.support.faults.leases import Leases

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from aspen.base import limits
 from aspen.base.systemd import ActivatedSockets
 from aspen.base.tasks import Pace
 from aspen.cluster.health.endpoints import CheckOutcome, Health
@@ -43,7 +42,7 @@ class NodeFactory:
         self.limit(TCP_EVICTION_GRACE_MS=600_000)
 
     async def start(self, name: str = "", **settings: Any) -> NodeHandle:
-        """Start a node. Upper-case settings override `aspen.base.limits`. Reusing `name` reuses its data."""
+        """Start a node. Upper-case settings override limits. Reusing `name` reuses its data."""
         overrides = {key: settings.pop(key) for key in [*settings] if key.isupper()}
         self.limit(**{key: value for key, value in overrides.items() if not key.startswith("HTTP_")})
         self._patch.setattr("aspen.node.http.HttpLimits", partial(http_limits, overrides))
@@ -77,9 +76,8 @@ class NodeFactory:
         )
 
     def limit(self, **overrides: float) -> None:
-        """Change constants of `aspen.base.limits`, also in the modules that have imported them."""
+        """Override limits, also in the modules that have imported them."""
         for name, value in overrides.items():
-            self._patch.setattr(limits, name, value)
             set_limit(self._patch, name, value)
 
     def set_date(self, ms: int) -> None:

@@ -19,7 +19,6 @@ from aioquic.asyncio import connect
 from aioquic.quic.events import StreamReset
 from aioquic.tls import Epoch
 
-from aspen.base import limits
 from aspen.identity import ClusterSecrets, Identity
 from aspen.peers import endpoint
 from aspen.peers.address_book import AddressBook
@@ -102,7 +101,9 @@ class Peer:
         relay = options.pop("relay", None)
         datagram_bytes = options.pop("datagram_bytes", None)
         limit_overrides = {"NET_IDLE_MS": options.pop("idle_ms", 120_000)}
-        limit_overrides["NET_LOOPBACK_DATAGRAM_BYTES"] = datagram_bytes or limits.NET_LOOPBACK_DATAGRAM_BYTES
+        limit_overrides["NET_LOOPBACK_DATAGRAM_BYTES"] = (
+            datagram_bytes or endpoint.NET_LOOPBACK_DATAGRAM_BYTES
+        )
         defaults = {
             "alpn": RAFT,
             "admit": lambda peer: None if peer.cluster_id == cluster_id else "foreign_cluster",
@@ -117,7 +118,7 @@ class Peer:
         service = Service(
             hello=lambda: self.hello, uses_tcp=True, needs_secret=bool(cookie), **defaults | options
         )
-        with patch.multiple(limits, **limit_overrides):
+        with patch.multiple(endpoint, **limit_overrides):
             self.endpoint = endpoint.Endpoint(
                 identity=self.identity,
                 cluster_secrets=cookie and ClusterSecrets.of([cookie]),
@@ -267,7 +268,7 @@ class Peer:
 
 def visitor(key: bytes, address, alpn: str, node_id: int = 0, cluster_id=bytes(16), **options):
     """Return an async context manager for a test peer that knows the address of a real node."""
-    defaults = {"alpn": alpn, "admit": lambda _: None, "idle_ms": limits.NET_IDLE_MS}
+    defaults = {"alpn": alpn, "admit": lambda _: None, "idle_ms": endpoint.NET_IDLE_MS}
     peer = Peer(node_id, cluster_id=cluster_id, **defaults | options)
     peer.book.add(key, address, "manual")
     return peer.at()

@@ -17,6 +17,8 @@ from aspen.identity import Identity
 from aspen.transport.quic import internals as quic_internals
 from aspen.transport.quic.internals import (
     NET_ACK_EVERY,
+    NET_RECEIVE_WINDOW_BYTES,
+    NET_STREAM_WINDOW_BYTES,
     ExtendedQuicConnection,
     ReceiveWindow,
     ResetTokens,
@@ -148,15 +150,15 @@ def test_untrusted_peer_gets_a_small_window_and_only_diallers_open_streams(pair)
     assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
     pair.listener.mark_authenticated()
     pair.settle(1_000, after_s=0.01)
-    assert pair.dialler._remote_max_data == limits.NET_RECEIVE_WINDOW_BYTES
+    assert pair.dialler._remote_max_data == NET_RECEIVE_WINDOW_BYTES
     assert pair.received_bytes() == limits.NET_UNAUTHENTICATED_BYTES
 
 
 def test_stream_window_blocks_the_sender_until_data_is_read(pair):
     pair.listener.mark_authenticated()
-    pair.dialler.send_stream_data(0, bytes(3 * limits.NET_STREAM_WINDOW_BYTES))
+    pair.dialler.send_stream_data(0, bytes(3 * NET_STREAM_WINDOW_BYTES))
     received = 0
-    for read in (0, 1, limits.NET_STREAM_WINDOW_BYTES, 2 * limits.NET_STREAM_WINDOW_BYTES):
+    for read in (0, 1, NET_STREAM_WINDOW_BYTES, 2 * NET_STREAM_WINDOW_BYTES):
         # The window advances in quarters, to avoid sending a frame for every read.
         assert pair.listener.advance_stream_window(0, read) == (read > 1)
         for _ in range(3000):
@@ -164,7 +166,7 @@ def test_stream_window_blocks_the_sender_until_data_is_read(pair):
             if not pair.deliver(pair.dialler, pair.listener) + pair.deliver(pair.listener, pair.dialler):
                 break
         received += pair.received_bytes()
-        assert received == limits.NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
+        assert received == NET_STREAM_WINDOW_BYTES + (read if read > 1 else 0)
 
 
 def test_discarded_data_of_stopped_streams_returns_to_the_window(pair):
@@ -242,5 +244,5 @@ def test_an_open_connection_is_quiet_until_it_has_something_to_send(pair):
     pair.dialler.send_stream_data(0, b"x")
     pair.settle(3, after_s=1)
     assert pair.listener.can_skip_flush(pair.now)
-    assert pair.listener.advance_stream_window(0, limits.NET_STREAM_WINDOW_BYTES)
+    assert pair.listener.advance_stream_window(0, NET_STREAM_WINDOW_BYTES)
     assert not pair.listener.can_skip_flush(pair.now)  # The stream's window has advanced.

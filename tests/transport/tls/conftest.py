@@ -7,4 +7,4 @@ from tests.support.http.fixtures import nodes  # noqa: F401
 
 @pytest.fixture(autouse=True)
 def quick_resumption(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.ACME_RESUME_MS", 1)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_RESUME_MS", 1)

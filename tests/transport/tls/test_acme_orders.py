@@ -10,10 +10,11 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from aspen.base.limits import ACME_RESUMPTIONS, ACME_RETRY_MAX_MS, ACME_RETRY_MIN_MS
+from aspen.base.limits import ACME_RETRY_MIN_MS
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
 from aspen.identity import ClusterSecret, fingerprint
+from aspen.transport.tls.acme import ACME_RESUMPTIONS, ACME_RETRY_MAX_MS
 from aspen.transport.tls.order_conditions import (
     ACME_CACHED_DENIAL_MS,
     ACME_EARLY_RETRY_MAX_MS,
@@ -36,7 +37,7 @@ pytestmark = pytest.mark.thorough
 
 @pytest.fixture
 async def authority(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.ACME_POLL_MS", 1)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_POLL_MS", 1)
     async with fake_authority() as running:
         yield running
 
@@ -203,14 +204,14 @@ class Secondaries(Cluster):
 
 
 async def test_rfc8555_8_4_validation_waits_for_all_name_servers(authority, monkeypatch, capsys):
-    monkeypatch.setattr("aspen.base.limits.ACME_DNS_MS", 1)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_DNS_MS", 1)
     cluster = Secondaries(authority, polls=3)
     await acme_task(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
     assert cluster.served.bundle.names == ("a.example",)
     assert capsys.readouterr().out.count("ns2.example.") == 1
 
     authority.validated.clear()
-    monkeypatch.setattr("aspen.base.limits.ACME_DNS_MAX_MS", 20)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_DNS_MAX_MS", 20)
     cluster = Secondaries(authority, polls=9_999)
     await acme_task(cluster, authority, "a.example", acme_challenge="dns-01").run(now_ms(), 0)
     assert "name servers lack the record for dns-01: ns2.example." in capsys.readouterr().out

@@ -42,7 +42,7 @@ def names():
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.ACME_POLL_MS", 50)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_POLL_MS", 50)
     return Cluster()
 
 
@@ -159,7 +159,7 @@ async def test_tls_alpn_with_an_external_account(cluster, stale_node, names, tmp
 @needs_pebble
 async def test_tls_alpn_validations_are_batched(cluster, stale_node, names, tmp_path, monkeypatch):
     """The CA's handshakes count against the listener's per-client limit."""
-    monkeypatch.setattr("aspen.base.limits.ACME_ALPN_NAMES", 1)
+    monkeypatch.setattr("aspen.transport.tls.acme.ACME_ALPN_NAMES", 1)
     post = requests.Session.request
     challenges = []
     earlier = []

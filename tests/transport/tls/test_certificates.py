@@ -13,9 +13,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from aspen.base.limits import TLS_FILE_BYTES, TLS_REFRESH_MS, TLS_SELF_SIGNED_DAYS, TLS_SELF_SIGNED_RENEW_DAYS
+from aspen.base.limits import TLS_FILE_BYTES, TLS_REFRESH_MS
 from aspen.config import HttpsConfig
 from aspen.errors import CertificateError
+from aspen.transport.tls.certificates import TLS_SELF_SIGNED_DAYS, TLS_SELF_SIGNED_RENEW_DAYS
 from tests.support.e2e.ports import free_port
 from tests.support.real_node import HOST, real_node, url_of
 from tests.support.tls.acme_cluster import client_context, make_bundle
@@ -41,13 +42,13 @@ async def test_a_self_signed_certificate_is_kept_and_renewed_with_its_key(tmp_pa
     folder = tmp_path / "tls"
     names = ["Node.Example.", "192.0.2.1", "2001:db8::1"]
     with monkeypatch.context() as patched:
-        patched.setattr("aspen.base.limits.TLS_SELF_SIGNED_DAYS", NEARLY_DUE_DAYS)
+        patched.setattr("aspen.transport.tls.certificates.TLS_SELF_SIGNED_DAYS", NEARLY_DUE_DAYS)
         first = await at_start(*names)
     assert set(first.names) == {"node.example", "192.0.2.1", "2001:db8::1"}
     assert [path.stat().st_mode & 0o777 for path in (folder, folder / "self-signed.key")] == [0o700, 0o600]
     async with real_node(tmp_path, dns=https_on(domains=names)) as node:
         assert (node.certificates.refresh(), node.certificates.bundle.chain) == (False, first.chain)
-        monkeypatch.setattr("aspen.base.limits.TLS_SELF_SIGNED_RENEW_DAYS", NEARLY_DUE_DAYS)
+        monkeypatch.setattr("aspen.transport.tls.certificates.TLS_SELF_SIGNED_RENEW_DAYS", NEARLY_DUE_DAYS)
         turn_clock(TLS_REFRESH_MS / 1_000)
         await wait_for_metric(node, "loads_total", 2)
         renewed = node.certificates.bundle

@@ -4,9 +4,9 @@ from itertools import count, product
 
 import pytest
 
-from aspen.base import limits
 from aspen.dns.wire.message import CNAME, A
 from aspen.dns.wire.name import name_from_text
+from aspen.zones.aliases.conditions import ALIAS_VERSION_TRIES
 from tests.support.node_handle import quiet_node
 from tests.support.real_node import set_limit
 from tests.support.state.zone_helpers import (
@@ -127,7 +127,7 @@ async def test_a_failover_gets_through_constant_edits(layer):
     layer.overtaking = edit_again
     await layer.follow()
     assert layer.records("www") == only(NEW)
-    assert next(edits) == limits.ALIAS_VERSION_TRIES + 1
+    assert next(edits) == ALIAS_VERSION_TRIES + 1
 
 
 async def test_an_undisturbed_failover_takes_one_command(layer):

@@ -55,7 +55,7 @@ def reply(owner: str, rrtype: str, ds: str | None, parent_servers: int) -> bytes
 async def test_queries_in_six_hours(tmp_path, monkeypatch, kind, checks):
     network = Network()
     monkeypatch.setattr("aspen.dns.client._query_server", network.query)
-    monkeypatch.setattr("aspen.base.limits.DNSSEC_PARENT_CHECKS_PER_S", 1_000_000)
+    monkeypatch.setattr("aspen.zones.dnssec.parent_checks.DNSSEC_PARENT_CHECKS_PER_S", 1_000_000)
     world = SignedWorld(tmp_path, now_s=PINNED_NOW_S)
     world.use_resolver(RESOLVER)
     for zone in (f"zone{number}.com." for number in range(ZONES)):

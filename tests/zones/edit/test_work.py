@@ -9,9 +9,10 @@ from dns.rdatatype import DNAME, MX, A
 from hypothesis import given
 from hypothesis import strategies as st
 
-from aspen.base.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_REWRITTEN_BYTES, ZONE_RRSET_BYTES
+from aspen.base.limits import ZONE_DIFF_COMMAND_RECORDS, ZONE_RRSET_BYTES
 from aspen.dns.zones.rules import ZoneRecord
 from aspen.errors import CommandTooLarge
+from aspen.state.zone_cost import ZONE_REWRITTEN_BYTES
 from aspen.state.zones import commands as c
 from tests.support.state.zone_world import (
     STAGE,

@@ -149,7 +149,7 @@ def test_target_syntax():
 
 async def test_silent_secondary_holds_up_no_other(parties):
     leader, silent, other = parties
-    patch.multiple("aspen.base.limits", NOTIFY_IN_FLIGHT=2, NOTIFY_IN_FLIGHT_PER_TARGET=1).start()
+    patch.multiple("aspen.zones.primary.notify", NOTIFY_IN_FLIGHT=2, NOTIFY_IN_FLIGHT_PER_TARGET=1).start()
     silent.silent = 100
     targets = (silent.address, f"{silent.address}#missing-key", other.address)
     leader.has_secondaries(*targets, retry_min_ms=600_000)

@@ -12,7 +12,6 @@ import pytest
 from dns.edns import GenericOption
 from dns.rcode import FORMERR, NOERROR, NOTAUTH, NOTIMP, REFUSED, SERVFAIL
 
-from aspen.base.limits import ZONE_REFRESH_START_SLOTS
 from aspen.dns.wire.name import name_from_text
 from aspen.errors import NoLeader, ZoneError
 from aspen.node.zones import ZONE_REFRESH_LATE_MS
@@ -26,6 +25,7 @@ from aspen.state.zones.commands import (
     ZoneSetPrimaries,
     ZoneStatus,
 )
+from aspen.zones.secondary.refresh import ZONE_REFRESH_START_SLOTS
 from tests.support.dns.loopback import exchange
 from tests.support.dns.scripted_primary import SOA, ZONE, answer_with, scripted
 from tests.support.dns.zone_parts import APEX, RefreshingLeader
@@ -237,7 +237,7 @@ async def test_notify_selects_the_primary_with_the_newest_serial(servers, member
 
 
 async def test_notify_clears_an_error_and_is_rate_limited(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.NOTIFY_RECORD_INTERVAL_MS", 400)
+    monkeypatch.setattr("aspen.zones.primary.notify.NOTIFY_RECORD_INTERVAL_MS", 400)
     began_s = time.monotonic()
     server.serial = 4
     await member.notified(APEX)
@@ -291,7 +291,7 @@ async def test_rejected_zone_leaves_nothing_staged(server, member):
 
 
 async def test_unresponsive_primaries_do_not_block_other_zones(server, member, monkeypatch):
-    monkeypatch.setattr("aspen.base.limits.ZONE_REFRESH_START_MS", 200)
+    monkeypatch.setattr("aspen.zones.secondary.refresh.ZONE_REFRESH_START_MS", 200)
     silent = [name_from_text(f"silent{number}.example.") for number in range(ZONE_REFRESH_START_SLOTS + 1)]
     for apex in silent:
         await member.follow(apex, [server.address])
@@ -325,7 +325,7 @@ async def test_notify_is_accepted_only_from_primaries(secondary, monkeypatch):
             isinstance(command, ZoneSecondaryStatus) and command.notified for command in secondary.applied
         )
 
-    monkeypatch.setattr("aspen.base.limits.NOTIFY_RECORD_INTERVAL_MS", 0)
+    monkeypatch.setattr("aspen.zones.primary.notify.NOTIFY_RECORD_INTERVAL_MS", 0)
     for serial, count in ((5, 0), (4, 0), (6, 1), (None, 2)):
         reply = await notify(secondary, serial)
         assert (reply.rcode(), reply.opcode(), stored()) == (NOERROR, dns.opcode.NOTIFY, count)

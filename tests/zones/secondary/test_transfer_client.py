@@ -58,7 +58,7 @@ async def test_axfr_with_and_without_tsig_and_spooling(tsig_node, monkeypatch):
     for key in ("", "#Transfer.Example"):
         form, records = await take(tsig_node.dns_host_port + key, KEY)
         assert (form, sorted(records)) == ("AXFR", sorted(records_of(HEAD.format(1) + text)))
-        monkeypatch.setattr("aspen.base.limits.DNS_TRANSFER_SPOOL_BYTES", 50_000)
+        monkeypatch.setattr("aspen.zones.secondary.transfer_client.DNS_TRANSFER_SPOOL_BYTES", 50_000)
 
 
 async def test_rfc2181_8_a_ttl_with_the_top_bit_is_zero():

@@ -535,7 +535,7 @@ async def test_cds_and_cdnskey_timing(member):
 @each_denial
 async def test_import_during_rollover(member, monkeypatch, denial):
     member.denial = denial
-    monkeypatch.setattr("aspen.base.limits.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
+    monkeypatch.setattr("aspen.zones.draft.staging.ZONE_STAGE_KEEPALIVE_MS", 1)  # simulate a slow import
     member.now_s -= DAY_S  # see `check`
     await member.signed()
     await trusted(member)

@@ -19,13 +19,31 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
 from aspen.base import limits
 from aspen.cluster.health.codes import EARLIER_STAGES
 from aspen.operations.problems import ClusterProblem, ProblemSubject
+
+# How long a problem must have lasted, or have been gone, before a message says so.
+NOTIFICATION_LASTING_MS: Final = 60_000
+
+# How long a change waits for later ones, so that they share a message.
+NOTIFICATION_GROUP_MS: Final = 20_000
+
+# The shortest time between two messages to a destination.
+NOTIFICATION_INTERVAL_MS: Final = 60_000
+
+# The wait after a failed delivery. It doubles up to the maximum.
+NOTIFICATION_RETRY_MS: Final = 10_000
+NOTIFICATION_RETRY_MAX_MS: Final = 300_000
+
+# This many of the problems that are remembered for a destination keep their summary. Together with the
+# others, they must fit into one setting.
+NOTIFICATION_REMEMBERED_SUMMARIES: Final = 50
+
 
 Reach = Literal["nobody", "some", "unknown"]
 """Who has got a message whose delivery failed."""
@@ -78,7 +96,7 @@ class Schedule:
         self._due_ms: dict[tuple[bytes, bool], int] = {}
         """When each change will have lasted long enough, by the problem's key and whether it is present."""
         self._next_message_ms = now_ms
-        self._retry_ms: int = limits.NOTIFICATION_RETRY_MS
+        self._retry_ms: int = NOTIFICATION_RETRY_MS
         self._doubtful: list[Update] = []
         """The message to repeat, once for each of its attempts whose outcome is unknown."""
 
@@ -97,7 +115,7 @@ class Schedule:
             for key, announced in record.announced.items()
             if key not in present and key not in worsened and not _is_unknown(announced, silent)
         ]
-        lasted_at_ms = now_ms + limits.NOTIFICATION_LASTING_MS
+        lasted_at_ms = now_ms + NOTIFICATION_LASTING_MS
         self._due_ms = {change: self._due_ms.get(change, lasted_at_ms) for change in changes}
         if self._doubtful and now_ms >= self._next_message_ms:
             return self._doubtful[0]
@@ -114,18 +132,18 @@ class Schedule:
         if not self._due_ms:
             # Only a message can show that a failing destination works again.
             is_cut_off = record.failure is not None and not record.may_have_arrived
-            return is_cut_off and now_ms >= self._started_ms + limits.NOTIFICATION_LASTING_MS
-        group_ends_ms = min(self._due_ms.values()) + limits.NOTIFICATION_GROUP_MS
+            return is_cut_off and now_ms >= self._started_ms + NOTIFICATION_LASTING_MS
+        group_ends_ms = min(self._due_ms.values()) + NOTIFICATION_GROUP_MS
         return all(due_ms <= now_ms for due_ms in self._due_ms.values() if due_ms <= group_ends_ms)
 
     def conclude(self, record: Record, update: Update, failure: Failure | None, now_ms: int) -> Record:
         """Take the result of an attempt to deliver `update`, and return the destination's next record."""
         if failure is not None and failure.reach == "nobody":
             self._next_message_ms = now_ms + self._retry_ms
-            self._retry_ms = min(2 * self._retry_ms, limits.NOTIFICATION_RETRY_MAX_MS)
+            self._retry_ms = min(2 * self._retry_ms, NOTIFICATION_RETRY_MAX_MS)
             return record.with_failure(failure)
-        self._next_message_ms = now_ms + limits.NOTIFICATION_INTERVAL_MS
-        self._retry_ms = limits.NOTIFICATION_RETRY_MS
+        self._next_message_ms = now_ms + NOTIFICATION_INTERVAL_MS
+        self._retry_ms = NOTIFICATION_RETRY_MS
         if failure is not None and failure.reach == "unknown":
             self._doubtful.append(update)
             if len(self._doubtful) < limits.NOTIFICATION_DOUBTFUL_ATTEMPTS:
@@ -159,7 +177,7 @@ def _update(
 ) -> Update:
     announced = {key: each for key, each in record.announced.items() if key not in replaced}
     ended = [announced.pop(key) for key in ended_keys]
-    room = limits.NOTIFICATION_REMEMBERED_SUMMARIES - sum(bool(each.summary) for each in announced.values())
+    room = NOTIFICATION_REMEMBERED_SUMMARIES - sum(bool(each.summary) for each in announced.values())
     for position, problem in enumerate(began):
         summary = problem.summary[: limits.NOTIFICATION_SENTENCE_CHARS] if position < room else ""
         node_ids = tuple(member.node_id for member in problem.members)

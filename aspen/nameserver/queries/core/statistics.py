@@ -37,6 +37,12 @@ _QUERY_NODE_TABLE_BYTES: Final = 8 * 1_024
 # the clients of failing names.
 _QUERY_NAME_DETAILS_BYTES: Final = 32 * 1_024
 
+# The room for names in each time bucket. A name takes 25 bytes more than its length.
+QUERY_NAME_TABLE_BYTES: Final = 288 * 1_024
+
+# The maximum size of each ranking that a node contributes to a summary.
+_QUERY_RANKING_BYTES: Final = 256 * 1_024
+
 
 class _Layout(NamedTuple):
     window_s: int
@@ -78,7 +84,7 @@ def _capacity_bytes(table: int) -> int:
         return _QUERY_NODE_TABLE_BYTES
     if table in (_NAME_TYPES, _ASKERS):
         return _QUERY_NAME_DETAILS_BYTES
-    return limits.QUERY_NAME_TABLE_BYTES if table == _NAMES else _QUERY_TABLE_BYTES
+    return QUERY_NAME_TABLE_BYTES if table == _NAMES else _QUERY_TABLE_BYTES
 
 
 class _PackedBucket(NamedTuple):
@@ -402,7 +408,7 @@ def _rank(
         count = counts[key]
         row = to_row(key, count)
         size += len(row.key) + _ROW_OVERHEAD_BYTES
-        if len(rows) == limit or size > limits.QUERY_RANKING_BYTES:
+        if len(rows) == limit or size > _QUERY_RANKING_BYTES:
             omitted_count = max(omitted_count, count)
             break
         rows.append(row)

@@ -41,6 +41,16 @@ BOOTSTRAP_MAX_BALLOT: Final = 2**63 - 1
 # The maximum size of a bootstrap message.
 BOOTSTRAP_FRAME_BYTES: Final = 65_536
 
+# A waiting node is forgotten if no message from it arrives for this long.
+BOOTSTRAP_ALIVE_MS: Final = 4_000
+
+# After discovering a new node, the proposer waits this long in case more nodes appear.
+BOOTSTRAP_SETTLE_MS: Final = 1_500
+
+# A node tracks at most this many other nodes, and lists at most this many in one message.
+BOOTSTRAP_CONTACTS: Final = 64
+
+
 NodeId = Annotated[int, msgspec.Meta(ge=1, le=limits.RAFT_NODE_ID)]
 Ballot = Annotated[int, msgspec.Meta(ge=1, le=BOOTSTRAP_MAX_BALLOT)]
 """The sequence number of a proposal. Each proposer numbers its own proposals."""
@@ -64,7 +74,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True, tag="here"):
     """The cluster size that the sender is configured for."""
     node_id: Annotated[int, msgspec.Meta(ge=0, le=limits.RAFT_NODE_ID)]
     """The sender's configured node ID, or 0 if it has none."""
-    seen: Annotated[tuple[Peer, ...], msgspec.Meta(max_length=limits.BOOTSTRAP_CONTACTS)]
+    seen: Annotated[tuple[Peer, ...], msgspec.Meta(max_length=BOOTSTRAP_CONTACTS)]
     """Other nodes that the sender knows."""
 
 
@@ -236,7 +246,7 @@ class BootstrapCore:
         last_round = {endpoint_id: self._last_round.get(endpoint_id, 0) for endpoint_id in by_id}
         responsive = sorted(self._live_candidates().keys() & by_id.keys())[: limits.RAFT_MEMBERS]
         others = sorted(by_id.keys() - set(responsive), key=lambda peer: (last_round[peer], peer))
-        chosen = [*responsive, *others[: limits.BOOTSTRAP_CONTACTS - len(responsive)]]
+        chosen = [*responsive, *others[: BOOTSTRAP_CONTACTS - len(responsive)]]
         self._round += 1
         self._last_round = last_round | dict.fromkeys(chosen, self._round)
         return [by_id[endpoint_id] for endpoint_id in chosen]
@@ -261,7 +271,7 @@ class BootstrapCore:
 
     def _handle_presence(self, sender: EndpointId, message: Presence) -> None:
         for contact in message.seen:
-            if len(self.learned_contacts) < limits.BOOTSTRAP_CONTACTS:
+            if len(self.learned_contacts) < BOOTSTRAP_CONTACTS:
                 self.learned_contacts[contact.endpoint_id] = contact
         if message.size != self._size:
             self.conflict = (
@@ -272,20 +282,20 @@ class BootstrapCore:
             self.conflict = _DUPLICATE_NODE_ID_MESSAGE
         candidates = self._live_candidates()
         if sender not in candidates:
-            if len(candidates) >= limits.BOOTSTRAP_CONTACTS:
+            if len(candidates) >= BOOTSTRAP_CONTACTS:
                 # The table is full. Every node keeps the candidates with the lowest endpoint IDs, so that all
                 # nodes agree on the candidates.
                 highest = max(candidates)
                 if sender > highest:
                     return
                 del candidates[highest]
-            self._propose_after_ms = self._now_ms + limits.BOOTSTRAP_SETTLE_MS
+            self._propose_after_ms = self._now_ms + BOOTSTRAP_SETTLE_MS
         self._candidates = candidates | {sender: _Candidate(message.node_id, self._now_ms)}
         if self._proposal is not None and sender < self._own_id:
             self._withdraw()  # Defer to the node with the lower ID.
 
     def _live_candidates(self) -> dict[EndpointId, _Candidate]:
-        since_ms = self._now_ms - limits.BOOTSTRAP_ALIVE_MS
+        since_ms = self._now_ms - BOOTSTRAP_ALIVE_MS
         return {
             key: candidate
             for key, candidate in self._candidates.items()

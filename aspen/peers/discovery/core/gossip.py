@@ -47,6 +47,22 @@ from aspen.base.ratelimit import Rate, RateLimiter, keep_latest
 from aspen.errors import GossipError
 from aspen.identity import EndpointId
 
+# An announcement is rejected if it is older than this.
+GOSSIP_MAX_AGE_MS: Final = 120_000
+
+# A node is forgotten if no announcement from it arrives for this long.
+GOSSIP_NODE_TTL_MS: Final = 45_000
+
+# An announcement counts as recent for this long after it arrives.
+GOSSIP_RECENT_MS: Final = 12_000
+
+# A peer is dropped if it sends nothing for this long.
+GOSSIP_PEER_TIMEOUT_MS: Final = 15_000
+
+# One message may list at most this many message IDs.
+GOSSIP_IDS: Final = 256
+
+
 # A node accepts at most this many announcements per minute from one author, and from all authors together.
 GOSSIP_AUTHOR_PER_MINUTE: Final = 12
 GOSSIP_TOTAL_PER_MINUTE: Final = limits.GOSSIP_PEERS * GOSSIP_AUTHOR_PER_MINUTE
@@ -112,13 +128,13 @@ class Gossip(msgspec.Struct, frozen=True, array_like=True, tag=16):
 class IHave(msgspec.Struct, frozen=True, array_like=True, tag=17):
     """Lists the IDs of announcements that the sender has."""
 
-    message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=limits.GOSSIP_IDS)] = ()
+    message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=GOSSIP_IDS)] = ()
 
 
 class Graft(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """Requests the announcements with these IDs."""
 
-    message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=limits.GOSSIP_IDS)]
+    message_ids: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=GOSSIP_IDS)]
 
 
 # The tags 1, 2, 6, 7 and 19 belonged to other messages, and must not be reused.
@@ -209,7 +225,7 @@ class UnverifiedAnnouncement:
     def check_time(self, now_us: int) -> None:
         """Check the timestamp. Raises `GossipError` with the code `stale` or `future`."""
         age_ms = (now_us - self.claim.timestamp_us) // 1_000
-        if age_ms > limits.GOSSIP_MAX_AGE_MS:
+        if age_ms > GOSSIP_MAX_AGE_MS:
             raise GossipError("stale", f"the announcement is {age_ms} ms old")
         if age_ms < -limits.GOSSIP_MAX_SKEW_MS:
             raise GossipError("future", f"the announcement is {-age_ms} ms ahead of this node's clock")
@@ -392,7 +408,7 @@ class GossipCore:
         self.peers = {
             peer: last_ms
             for peer, last_ms in self.peers.items()
-            if now_ms - last_ms <= limits.GOSSIP_PEER_TIMEOUT_MS
+            if now_ms - last_ms <= GOSSIP_PEER_TIMEOUT_MS
         }
         if now_ms >= self._next_invite_ms:
             self._next_invite_ms = now_ms + _GOSSIP_INVITE_INTERVAL_MS
@@ -402,7 +418,7 @@ class GossipCore:
         if now_ms >= self._next_ihave_ms:
             self._next_ihave_ms = now_ms + GOSSIP_OFFER_MS
             self._broadcast(IHave(tuple(self._recent_payloads())))
-        since_ms = now_ms - limits.GOSSIP_NODE_TTL_MS
+        since_ms = now_ms - GOSSIP_NODE_TTL_MS
         self.known = {author: node for author, node in self.known.items() if node.at_ms >= since_ms}
 
     def announce_soon(self) -> None:
@@ -493,10 +509,10 @@ class GossipCore:
 
         Older announcements are omitted because their authors may no longer be running.
         """
-        since_ms = self._now_ms - limits.GOSSIP_RECENT_MS
+        since_ms = self._now_ms - GOSSIP_RECENT_MS
         payloads = [known.payload for known in self.known.values() if known.at_ms >= since_ms]
         payloads.append(self._own_payload)
-        return {message_id(payload): payload for payload in payloads[-limits.GOSSIP_IDS :] if payload}
+        return {message_id(payload): payload for payload in payloads[-GOSSIP_IDS:] if payload}
 
     def _mark_seen(self, identifier: bytes) -> None:
         keep_latest(self._seen_ids, identifier, None, _GOSSIP_SEEN_MESSAGES)

@@ -64,6 +64,9 @@ _SIGNATURE_CONTEXT: Final = b"aspen 2026 signed ticket v1\0"
 _SETUP_SIGNATURE_CONTEXT: Final = b"aspen 2027 setup ticket v1\0"
 _SETUP_NONCE_CONTEXT: Final = b"aspen 2027 setup ticket nonce v1\0"
 
+# The maximum size of a join request or response.
+JOIN_FRAME_BYTES: Final = 65_536
+
 
 def _malformed(reason: str) -> TicketError:
     return TicketError("malformed", reason)
@@ -335,9 +338,9 @@ def encode(message: JoinRequest | JoinResponse) -> bytes:
 def decode_request(frame_untrusted: bytes) -> JoinRequest:
     """Parse a join request. Raises `InputError` if it is invalid."""
     try:
-        if len(frame_untrusted) > limits.JOIN_FRAME_BYTES:
+        if len(frame_untrusted) > JOIN_FRAME_BYTES:
             raise InputError(
-                f"a request of {len(frame_untrusted)} bytes exceeds the limit of {limits.JOIN_FRAME_BYTES}"
+                f"a request of {len(frame_untrusted)} bytes exceeds the limit of {JOIN_FRAME_BYTES}"
             )
         request = msgspec.msgpack.decode(frame_untrusted, type=JoinRequest)
     except DECODE_ERRORS as error:

@@ -23,6 +23,10 @@ _CHECK_TEXT_CHARS: Final = 1_000
 _VISIBLE_ASCII: Final = re.compile(r"[!-~]+")
 _HOST: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?|[0-9a-f:.]+")
 
+# The time allowed for a voter's verdict to reach the answers of all nodes, including the update of an ALIAS.
+CHECK_PROPAGATION_MS: Final = 3_000
+
+
 _NOT_UNICAST: Final = tuple(
     map(ip_network, ("0.0.0.0/8", "224.0.0.0/4", "255.255.255.255", "::", "ff00::/8"))
 )
@@ -89,7 +93,7 @@ class ServiceCheck:
     def failover_ms(self) -> int:
         """The longest time for which a dead address stays in the answers of the nodes."""
         detection_ms = self.config.failures * self.config.every_ms + _timeout_ms(self.config)
-        return detection_ms + limits.CHECK_PROPAGATION_MS
+        return detection_ms + CHECK_PROPAGATION_MS
 
 
 def _build_target(address: str, config: CheckConfig, endpoint: Endpoint, *, is_backup: bool) -> Target:

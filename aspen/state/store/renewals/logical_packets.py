@@ -7,7 +7,7 @@ says which row numbers exist.
 from __future__ import annotations
 
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
 from aspen.base import limits
 from aspen.errors import StorageError
@@ -24,6 +24,9 @@ from aspen.state.store.renewals.rows import (
     read_extent,
     received_at,
 )
+
+# The journal's index grows and shrinks in segments of this many rows.
+RENEWAL_INDEX_SEGMENT_ROWS: Final = 40_000
 
 
 class RenewalIndex:
@@ -49,7 +52,7 @@ class RenewalIndex:
         if start >= extent.end:
             return True
         if not self._segment_ends or self._segment_ends[0] <= start:
-            self._segment_ends.insert(0, start + limits.RENEWAL_INDEX_SEGMENT_ROWS)
+            self._segment_ends.insert(0, start + RENEWAL_INDEX_SEGMENT_ROWS)
             self._segments.insert(0, {})
         end = min(extent.end, self._segment_ends[0], start + limits.RENEWAL_BATCH_ROWS)
         segment = self._segments[0]

@@ -8,7 +8,7 @@ being written in place. The journal's *extent* holds its metadata, and an *age e
 from __future__ import annotations
 
 from copy import copy
-from typing import Any
+from typing import Any, Final
 
 from aspen.base import limits
 from aspen.errors import invariant
@@ -16,6 +16,22 @@ from aspen.state.store.renewals.logical_packets import LogicalPackets, RenewalIn
 from aspen.state.store.renewals.merge import Merge, delete_stale_age
 from aspen.state.store.renewals.rows import JOURNAL_TABLE, META_EXTENT, ROW_NUMBER, received_at, renewal_row
 from aspen.state.store.schema import SCHEMA, SCHEMA_WITH_RENEWALS, put_schema, read_schema
+
+# The journal is merged when it has as many rows as there are packets, clamped to this range.
+RENEWAL_MERGE_MIN_ROWS: Final = 4_096
+RENEWAL_MERGE_MAX_ROWS: Final = 250_000
+
+# When the journal has this many rows, further renewals are written directly to the packet table.
+RENEWAL_JOURNAL_ROWS: Final = 400_000
+
+# If the stored packet is older than this, its renewal also bypasses the journal. A packet with a renewal in
+# the journal is therefore rarely about to expire, so DNS lookups and expiry rarely have to read the journal.
+RENEWAL_DEFER_AGE_MS: Final = limits.PKARR_RETENTION_MS - 86_400_000
+
+# Each renewal advances a running merge by this many steps. Merging a row takes up to four steps.
+RENEWAL_MERGE_STEPS: Final = 8
+
+assert RENEWAL_MERGE_MAX_ROWS * (1 + 4 / RENEWAL_MERGE_STEPS) <= RENEWAL_JOURNAL_ROWS
 
 
 class PacketWriter(LogicalPackets):
@@ -69,7 +85,7 @@ class PacketWriter(LogicalPackets):
         self._renewal_count += 1
         replaced_time = received_at(old)
         age_ms = int.from_bytes(received_at(new)) - int.from_bytes(replaced_time)
-        if age_ms > limits.RENEWAL_DEFER_AGE_MS or self.extent.row_count >= limits.RENEWAL_JOURNAL_ROWS:
+        if age_ms > RENEWAL_DEFER_AGE_MS or self.extent.row_count >= RENEWAL_JOURNAL_ROWS:
             return False
         self.extent.floor = min(self.extent.floor, replaced_time)
         if self._merge is not None:
@@ -111,7 +127,7 @@ class PacketWriter(LogicalPackets):
         self._stored_extent = copy(self.extent)
 
     def _merge_some(self) -> None:
-        steps = self._renewal_count * limits.RENEWAL_MERGE_STEPS
+        steps = self._renewal_count * RENEWAL_MERGE_STEPS
         self._renewal_count = 0
         if not self._has_renewed:
             self._has_renewed = True
@@ -153,4 +169,4 @@ class PacketWriter(LogicalPackets):
 
 def merge_threshold(packets: int) -> int:
     """Return the number of journal rows at which a merge starts."""
-    return min(max(packets, limits.RENEWAL_MERGE_MIN_ROWS), limits.RENEWAL_MERGE_MAX_ROWS)
+    return min(max(packets, RENEWAL_MERGE_MIN_ROWS), RENEWAL_MERGE_MAX_ROWS)

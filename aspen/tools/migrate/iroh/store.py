@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from aspen.base.limits import MIGRATE_STORE_BYTES, MIGRATE_STORE_READS
+from aspen.base.limits import MIGRATE_STORE_BYTES
 from aspen.errors import InputError
 from aspen.pkarr.core.packet import KEY_BYTES
 from aspen.tools.migrate.core import redb
@@ -18,13 +18,16 @@ from aspen.tools.migrate.core import redb
 _TABLE: Final = "signed-packets-1"
 _LAST_SEEN_BYTES: Final = 8
 
+# The store is read again if the server commits meanwhile, up to this many times in all.
+_MIGRATE_STORE_READS: Final = 10
+
 
 def read_payloads(data_dir: Path) -> dict[bytes, bytes]:
     """Return the unverified payload of each public key. Raises `InputError` or `OSError`."""
     file = data_dir / f"{_TABLE}.db"
     if not file.is_file():
         raise InputError(f"there is no store at {file}: name iroh-dns-server's directory with --data-dir")
-    for _ in range(MIGRATE_STORE_READS):
+    for _ in range(_MIGRATE_STORE_READS):
         try:
             with file.open("rb") as stream:
                 rows = _read_rows(stream)
