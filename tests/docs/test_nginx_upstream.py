@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+from configparser import ConfigParser
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -36,9 +37,11 @@ http {{
 
 
 def test_nginx_follows_a_service(request, tmp_path):
-    install, watch = (
+    install, unit_text = (
         block.replace("/etc/nginx", str(tmp_path)) for block in blocks_for(request)["how-to/services.md"]
     )
+    unit = ConfigParser(interpolation=None)
+    unit.read_string(unit_text)
     proxy = free_ports_in_a_row(2)
     (tmp_path / "nginx.conf").write_text(NGINX_CONF.format(folder=tmp_path, proxy=proxy, instances=proxy + 1))
     (tmp_path / "conf.d").mkdir()
@@ -76,7 +79,7 @@ def test_nginx_follows_a_service(request, tmp_path):
             )
 
         subprocess.run(["sh", "-ec", install], check=True, **options)
-        start(watch)
+        start(unit["Service"]["ExecStart"])
         wait_until(lambda: upstream.exists() and "down" in upstream.read_text(), "the first upstream", 60)
         start("nginx")
         follows("a service that has never existed", "502")

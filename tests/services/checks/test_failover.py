@@ -67,12 +67,12 @@ class Site:
         """Have the voters check this path, and wait until all servers pass for all of them."""
         addresses = f"{self.first.address} {self.second.address} --backup {self.backup.address}"
         options = f"--check https://{WWW}{path} --name {WWW} --yes {self.intervals}"
-        self.world.aspen("service", "check", "web", *addresses.split(), *options.split())
+        self.world.aspen("service", "check", "website", *addresses.split(), *options.split())
         for server in (self.first, self.second, self.backup):
             self.wait_passes(server, 3)
 
     def status(self, server: WebServer) -> dict:
-        return votes(self.world.leader(), "web")[server.address]
+        return votes(self.world.leader(), "website")[server.address]
 
     def wait_passes(self, server: WebServer, voters: int) -> None:
         wait_until(
