@@ -4,6 +4,9 @@
 
 docs/explanation/performance.md describes the method. Besides the rate and the latency, each row reports the
 CPU time per request of the server, and where it is known, that of the load generator.
+
+DNS over HTTPS is measured with h2load, because `dnsperf -m doh` (version 2.10) discards responses that share
+a TLS record, and reports them as lost.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 Each window is a ring of time *buckets*, and each bucket has a few tables of a fixed size (see `table`). Only
 the current bucket consists of Python objects. Earlier ones are packed, and are read only for a summary. A
-summary covers whole buckets, so it reaches back up to one bucket further than its window.
+summary covers whole buckets, so it reaches back up to one bucket further than its window: `5m` covers up to 6
+minutes, `1h` up to 65 minutes, and `24h` up to 25 hours. All buckets together take at most 30 MiB.
 
 Every count is kept under its `Scope`, so that a summary can be limited to some zones and views. The types and
 the time series are also kept for the node as a whole, so that its totals hold however many zones it has.

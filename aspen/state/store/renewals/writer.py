@@ -22,6 +22,7 @@ RENEWAL_MERGE_MIN_ROWS: Final = 4_096
 RENEWAL_MERGE_MAX_ROWS: Final = 250_000
 
 # When the journal has this many rows, further renewals are written directly to the packet table.
+# The journal's index takes about 130 bytes of memory for each row.
 RENEWAL_JOURNAL_ROWS: Final = 400_000
 
 # If the stored packet is older than this, its renewal also bypasses the journal. A packet with a renewal in
