@@ -1,5 +1,8 @@
 """The limits that `apply` reads are part of the replicated format, so they must never change."""
 
+from importlib import import_module
+from pathlib import Path
+
 import pytest
 
 from aspen.base import limits
@@ -84,13 +87,17 @@ PINNED = {
 
 NOT_REPLICATED = {
     "aspen.state.store.environment": "how the store's files are opened and synced",
+    "aspen.state.store.durable_root": "when the store is synced",
+    "aspen.state.store.idle_reads": "how many read transactions are reused",
+    "aspen.state.store.integrity": "how a scan begins",
+    "aspen.state.store.scan": "the pace of a scan",
     "aspen.state.store.renewals.merge": "when deferred renewals reach their tables",
     "aspen.state.store.renewals.logical_packets": "how pending renewals are indexed in memory",
     "aspen.state.store.renewals.writer": "which renewals are deferred",
     "aspen.state.state_hash": "the state hashes that a node keeps in memory",
     "aspen.base.limits.DNS_CHANGE_RING_SIZE": "when a node empties its DNS caches",
 }
-"""The modules that may read `aspen.base.limits`, and the limit that any may read, with what they decide."""
+"""The modules that may read tunable limits, and the limit that any may read, with what they decide."""
 
 
 def is_tunable(module):
@@ -121,6 +128,22 @@ def test_apply_reads_no_tunable_limit(reached):
         if is_tunable(read.module) and str(read) not in NOT_REPLICATED
     }
     assert not found, "Read these from aspen.base.limits.format:\n" + "\n".join(sorted(found))
+
+
+def own_numbers(reached):
+    """Return the numeric constants outside `limits` that `apply` reads, as `NAME = VALUE`."""
+    return {
+        f"{each.name.lstrip('_')} = {value}"
+        for each in reached
+        if not each.module.startswith("aspen.base.limits") and each.module not in NOT_REPLICATED
+        if type(value := getattr(import_module(each.module), each.name, None)) in (int, float)
+    }
+
+
+def test_numbers_in_the_modules_of_apply_are_pinned(reached):
+    """A module's own constant looks tunable. Add a line only for one that is part of the format."""
+    pinned = Path(__file__).with_name("format_numbers.txt").read_text().splitlines()
+    assert own_numbers(reached) == set(pinned)
 
 
 def test_apply_reads_every_format_limit(reached):
