@@ -30,7 +30,6 @@ from __future__ import annotations
 import os
 import struct
 import sys
-import zlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -41,6 +40,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from aspen.base import limits
 from aspen.base.files import link_or_copy, sync_directory
@@ -87,9 +87,7 @@ DAMAGE_ADVICE: Final = (
 
 
 def encode_entry(entry: Entry) -> bytes:
-    checksum = zlib.crc32(
-        entry.data, zlib.crc32(_CHECKSUMMED_FIELDS.pack(entry.index, entry.term, entry.kind))
-    )
+    checksum = crc32(entry.data, crc32(_CHECKSUMMED_FIELDS.pack(entry.index, entry.term, entry.kind)))
     return ENTRY_HEAD.pack(entry.term, entry.kind, checksum) + entry.data
 
 
@@ -100,7 +98,7 @@ def decode_entry(index: int, value: bytes) -> Entry:
     except struct.error:
         raise StorageError(f"log entry {index} is truncated") from None
     data = value[ENTRY_HEAD.size :]
-    if zlib.crc32(data, zlib.crc32(_CHECKSUMMED_FIELDS.pack(index, term, kind))) != checksum:
+    if crc32(data, crc32(_CHECKSUMMED_FIELDS.pack(index, term, kind))) != checksum:
         raise StorageError(f"log entry {index} is corrupt: its checksum does not match")
     return Entry(term, index, EntryKind(kind), data)
 
@@ -164,7 +162,7 @@ class _Segment:
             return None
         fields = _RECORD_HEAD.unpack_from(data, offset)
         head_checksum, body_checksum, sectors, entry_count, number, term, vote, commit, first_index = fields
-        if zlib.crc32(data[offset + _CHECKSUM.size : head_end], self.salt) != head_checksum:
+        if crc32(data[offset + _CHECKSUM.size : head_end], self.salt) != head_checksum:
             return None
         hard_state = HardState(term, vote, commit)
         size = sectors * _SECTOR_BYTES
@@ -189,7 +187,7 @@ class _Segment:
             end = offset + head.size
             body = data[offset + _RECORD_HEAD.size : end - _END_MARK.size]
             mark = data[end - _END_MARK.size : end]
-            if mark != self.end_mark(number) or zlib.crc32(body, self.salt) != head.body_checksum:
+            if mark != self.end_mark(number) or crc32(body, self.salt) != head.body_checksum:
                 break
             if head.entry_count:
                 self.add_record(head.first_index, offset)
@@ -262,7 +260,7 @@ def _open_segment(path: Path, *, is_newest: bool) -> _Segment | None:
     data = _read_file(path, _SECTOR_BYTES)
     header = data[: _SEGMENT_HEADER.size]
     checksum = data[_SEGMENT_HEADER.size : _SEGMENT_HEADER.size + _CHECKSUM.size]
-    if _CHECKSUM.pack(zlib.crc32(header)) != checksum:
+    if _CHECKSUM.pack(crc32(header)) != checksum:
         data = _read_file(path)
         if is_newest and _is_zero_from(data, _SECTOR_BYTES):
             return None
@@ -299,7 +297,7 @@ def _read_commit_file(path: Path) -> int:
     except FileNotFoundError:
         return 0
     encoded = data[: _INDEX.size]
-    if data[_INDEX.size :] != _CHECKSUM.pack(zlib.crc32(encoded)):
+    if data[_INDEX.size :] != _CHECKSUM.pack(crc32(encoded)):
         return 0
     index: int = _INDEX.unpack(encoded)[0]
     return index
@@ -447,7 +445,7 @@ class LogFiles:
             term,
             *msgspec.structs.astuple(hard_state),
         )
-        header += _CHECKSUM.pack(zlib.crc32(header))
+        header += _CHECKSUM.pack(crc32(header))
         try:
             descriptor = os.open(segment.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             try:
@@ -553,8 +551,8 @@ class LogFiles:
         first_index = entries[0].index if entries else 0
         fields = sectors, len(encoded), number, *msgspec.structs.astuple(hard_state), first_index
         # The head starts with a checksum of its other fields. Pack a placeholder for it and cut that off.
-        head = _RECORD_HEAD.pack(0, zlib.crc32(body, segment.salt), *fields)[_CHECKSUM.size :]
-        head_checksum = _CHECKSUM.pack(zlib.crc32(head, segment.salt))
+        head = _RECORD_HEAD.pack(0, crc32(body, segment.salt), *fields)[_CHECKSUM.size :]
+        head_checksum = _CHECKSUM.pack(crc32(head, segment.salt))
         record = b"".join((head_checksum, head, body, segment.end_mark(number)))
         offset = segment.end_offset
         try:
@@ -590,7 +588,7 @@ class LogFiles:
         if self._commit_map is None:
             self._commit_map = _map_commit_file(self._folder / COMMIT_FILE)
         encoded = _INDEX.pack(index)
-        self._commit_map[:] = encoded + _CHECKSUM.pack(zlib.crc32(encoded))
+        self._commit_map[:] = encoded + _CHECKSUM.pack(crc32(encoded))
 
     def share_with(self, folder: Path) -> None:
         """Replace the segments in `folder` with those of this log, which must not be written afterwards.

@@ -14,8 +14,9 @@ shows whether such a version has written to the store since, or has compacted it
 from __future__ import annotations
 
 import struct
-import zlib
 from typing import Any, Final, NamedTuple
+
+from zlib_ng import zlib_ng
 
 META_SEAL: Final = b"seal"
 SUM_MODULUS: Final = 1 << 56
@@ -26,7 +27,7 @@ LOST_ROWS: Final = 1
 LOST_EVERYTHING: Final = 2
 
 _SEAL: Final = struct.Struct(">QIQQB")
-_crc32: Final[Any] = zlib.crc32
+_crc32: Final[Any] = zlib_ng.crc32
 
 
 class Seal(NamedTuple):
@@ -44,11 +45,11 @@ EMPTY_SEAL: Final = Seal(0, 0, 0, 0, LOST_NOTHING)
 
 
 def folder_id(folder: str) -> int:
-    return zlib.crc32(folder.encode())
+    return zlib_ng.crc32(folder.encode())
 
 
 def _with_crc(fields: bytes) -> bytes:
-    return fields + zlib.crc32(fields).to_bytes(4, "big")
+    return fields + zlib_ng.crc32(fields).to_bytes(4, "big")
 
 
 def decode_seal(stored: bytes | None) -> Seal | None:
@@ -68,7 +69,7 @@ def is_outdated(stored: bytes | None, txn_id: int, folder: str) -> bool:
 
 def row_checksum(key: bytes, value: bytes) -> int:
     # Starting from the key's length notices a byte that has moved between the key and the value.
-    checksum: int = _crc32(key + value, len(key))
+    checksum: int = _crc32(value, _crc32(key, len(key)))
     return checksum
 
 

@@ -8,11 +8,11 @@ transaction while writes continue. The receiver writes them to a new LMDB enviro
 from __future__ import annotations
 
 import struct
-import zlib
 from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from aspen.base.files import DECODE_ERRORS
 from aspen.base.limits import SNAPSHOT_CHUNK_BYTES
@@ -49,7 +49,7 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
 
 def encode_chunk(chunk: Chunk) -> bytes:
     data = msgspec.msgpack.encode(chunk)
-    return _CHECKSUM.pack(zlib.crc32(data)) + data
+    return _CHECKSUM.pack(crc32(data)) + data
 
 
 def decode_chunk(frame_untrusted: bytes) -> Chunk:
@@ -57,7 +57,7 @@ def decode_chunk(frame_untrusted: bytes) -> Chunk:
     if len(frame_untrusted) < _CHECKSUM.size:
         raise StorageError("a snapshot chunk is truncated")
     data = frame_untrusted[_CHECKSUM.size :]
-    if _CHECKSUM.unpack_from(frame_untrusted)[0] != zlib.crc32(data):
+    if _CHECKSUM.unpack_from(frame_untrusted)[0] != crc32(data):
         raise StorageError("a snapshot chunk's checksum does not match")
     try:
         chunk = msgspec.msgpack.decode(data, type=Chunk)

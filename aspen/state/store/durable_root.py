@@ -35,7 +35,6 @@ import os
 import struct
 import threading
 import time
-import zlib
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -43,6 +42,7 @@ from typing import Any, Final, NamedTuple
 
 import lmdb
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from aspen.base.files import sync_directory
 from aspen.base.stop_signal import StopSignal
@@ -182,11 +182,11 @@ class DurableRoot:
         page_bytes = self._meta_bytes // 2
         # The checksum covers the rest of the slot, so pack a placeholder and cut it off.
         content = _SLOT_HEAD.pack(0, page_bytes, self._save_count)[_CHECKSUM_BYTES:] + meta_pages
-        checksum = zlib.crc32(content)
+        checksum = crc32(content)
         slot = checksum.to_bytes(_CHECKSUM_BYTES, "big") + content
         rows = msgspec.msgpack.encode(self._meta_rows)
         if len(slot) + _ROWS_HEAD.size + len(rows) <= _SLOT_BYTES:
-            slot += _ROWS_HEAD.pack(zlib.crc32(rows, checksum), len(rows)) + rows
+            slot += _ROWS_HEAD.pack(crc32(rows, checksum), len(rows)) + rows
         os.pwrite(self._root_fd, slot, self._save_count % 2 * _SLOT_BYTES)
         os.fdatasync(self._root_fd)
 
@@ -283,7 +283,7 @@ def _read_saved_version(path: Path) -> _SavedVersion | None:
         checksum, page_bytes, number = _SLOT_HEAD.unpack_from(data, offset)
         pages_start = offset + _SLOT_HEAD.size
         end = pages_start + 2 * page_bytes
-        is_valid = number != 0 and zlib.crc32(data[offset + _CHECKSUM_BYTES : end]) == checksum
+        is_valid = number != 0 and crc32(data[offset + _CHECKSUM_BYTES : end]) == checksum
         if is_valid and (newest is None or newest.number < number):
             newest = _SavedVersion(number, data[pages_start:end], _decode_meta_rows(data[end:], checksum))
     return newest
@@ -294,7 +294,7 @@ def _decode_meta_rows(data: bytes, slot_checksum: int) -> dict[bytes, bytes]:
         return {}
     checksum, size = _ROWS_HEAD.unpack_from(data)
     rows = data[_ROWS_HEAD.size : _ROWS_HEAD.size + size]
-    if not rows or zlib.crc32(rows, slot_checksum) != checksum:
+    if not rows or crc32(rows, slot_checksum) != checksum:
         return {}
     return msgspec.msgpack.decode(rows, type=dict[bytes, bytes])
 
