@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -213,3 +213,15 @@ def test_sync_thread_exits_if_the_store_closes(tmp_path, monkeypatch):
         patch.setattr(threading.Thread, "join", see_it_end)
         put(store, b"k", b"v")
         assert syncing.acquire(timeout=30)
+
+
+def test_closing_after_a_failed_switch_leaves_other_files_alone(tmp_path, monkeypatch):
+    """The switch has closed the store's descriptors, and other files have taken their numbers."""
+    paths = [tmp_path / f"other-{number}" for number in range(32)]
+    with ExitStack() as stack:
+        with opened(tmp_path / "node") as store:
+            monkeypatch.setattr(store_environment, "restore_root", Mock(side_effect=OSError("failed")))
+            with pytest.raises(StorageError):
+                store.switch(store.next_folder())
+            others = [stack.enter_context(path.open("w+b")) for path in paths]
+        assert not any(os.fstat(other.fileno()).st_size for other in others)

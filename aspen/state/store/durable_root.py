@@ -110,6 +110,7 @@ class DurableRoot:
         self._save_lock = threading.Lock()
         self._has_unsaved_writes = threading.Event()
         self._closing = StopSignal()
+        self._is_closed = False
         self._thread: threading.Thread | None = None
         self.failure: StorageError | None = None
         """The error that prevented a save, if any. After an error, nothing more may be written."""
@@ -139,6 +140,8 @@ class DurableRoot:
 
     def save(self) -> None:
         """Make all committed transactions durable. Raises `OSError`."""
+        if self._is_closed:
+            raise OSError(errno.EBADF, "the store is closed")
         with self._save_lock:
             with self._environment.begin(write=True):  # Holding the write lock blocks other commits.
                 meta_pages = os.pread(self._data_fd, self._meta_bytes, 0)
@@ -192,10 +195,13 @@ class DurableRoot:
 
     def close(self) -> None:
         """Stop the thread and close the files. Transactions after the last `save` may be rolled back."""
+        if self._is_closed:  # A store that has failed to switch is closed again when the node stops.
+            return
         self._closing.set()
         self._has_unsaved_writes.set()
         if self._thread is not None:
             self._thread.join()
+        self._is_closed = True
         self._closing.close()
         if self._pinning_txn is not None:
             self._pinning_txn.abort()
