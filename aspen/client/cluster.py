@@ -23,10 +23,10 @@ from aspen.client.timeouts import DEFAULT_TIMEOUT_MS
 from aspen.errors import ClientCompacted, ClientUnavailable
 from aspen.operations.kv_types import Changes
 
-# A watch uses this shorter idle timeout if its client can fail over.
+# If its client can fail over, a watch uses this idle timeout instead of `CLIENT_IDLE_TIMEOUT_MS`.
 CLIENT_WATCH_IDLE_TIMEOUT_MS: Final = 20_000
 
-# A host name is also looked up again after a failure of a node, but not within this time.
+# The failure of a node has its host name looked up again early, but not within this time of the last lookup.
 CLIENT_LOOKUP_MIN_MS: Final = 1_000
 
 

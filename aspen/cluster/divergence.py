@@ -31,7 +31,7 @@ log = structlog.get_logger("aspen.check")
 # The leader tests at this interval whether the next check is due.
 _HASH_CHECK_POLL_MS: Final = 500
 
-# Checks run at this shorter interval while the hashes differ.
+# While the hashes differ, checks run at least this often.
 HASH_RECHECK_MS: Final = 10_000
 
 

@@ -36,7 +36,8 @@ _OUTAGES: Final = (codes.NO_QUORUM.name, codes.NO_LEADER.name)
 # How often the leader gathers the problems, if there is a destination.
 NOTIFICATION_POLL_MS: Final = 10_000
 
-# How much longer a cluster that has never lost a member may have too few voters, because it is being set up.
+# A cluster that has never lost a member may still be being set up. It may have too few voters for this long
+# before that counts as a problem to announce.
 NOTIFICATION_GROWTH_MS: Final = 1_800_000
 
 # How often the leader looks for URLs that are encrypted with an old cluster secret.

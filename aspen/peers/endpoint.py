@@ -37,8 +37,8 @@ NET_IDLE_MS: Final = 10_000
 # With this many connections in the handshake, new clients must first validate their address (QUIC Retry).
 NET_RETRY_ABOVE: Final = 16
 
-# Datagrams on loopback can be larger. This is the most that aioquic supports, because it encodes the length
-# of stream data in 14 bits.
+# Datagrams on loopback can be larger than `NET_DATAGRAM_BYTES`. This is the most that aioquic supports,
+# because it encodes the length of stream data in 14 bits.
 NET_LOOPBACK_DATAGRAM_BYTES: Final = 16_384
 
 

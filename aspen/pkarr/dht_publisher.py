@@ -64,7 +64,7 @@ DHT_RETRY_MIN_MS: Final = 2_000
 # nodes found so far.
 DHT_REPORT_STORE_MS: Final = 400
 
-# A round skips packets that this node has published within this time.
+# Republishing skips packets that this node has published within this time.
 DHT_REPUBLISH_SKIP_MS: Final = 300_000
 
 

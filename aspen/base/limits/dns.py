@@ -2,11 +2,7 @@
 
 from typing import Final
 
-from aspen.base.limits.format import (
-    DNS_NAME_BYTES,
-    PKARR_PAYLOAD_BYTES,
-    ZONE_RRSET_BYTES,
-)
+from aspen.base.limits.format import DNS_NAME_BYTES, PKARR_PAYLOAD_BYTES, ZONE_RRSET_BYTES
 
 # --- Message sizes ---
 

@@ -96,5 +96,5 @@ GC_ALLOCATIONS: Final = 10_000
 SPOOL_DELAY_MS: Final = 2_000
 # The total size of a spool's files.
 SPOOL_BYTES: Final = 4 * 1024**3
-# They leave this much of the disk free, or as much as they take, whichever is more.
+# The files leave this much of the disk free, or as much as they take, whichever is more.
 SPOOL_RESERVE_BYTES: Final = 256 * 1_048_576

@@ -22,8 +22,9 @@ STORE_SCAN_SLEEP_MS: Final = 0.2
 # A *renewal* is a pkarr packet that was re-signed with unchanged records. Renewals are appended to a journal,
 # which is later merged into the packet table. See `aspen.state.store.renewals`.
 
-# Each transaction that contains renewals advances the merge by this many additional steps. The merge also
-# uses this value as its batch size when it reads or deletes journal rows, which take one step each.
+# Each transaction that contains renewals advances the merge by this many steps, plus `RENEWAL_MERGE_STEPS`
+# for each renewal. The merge also uses this value as its batch size when it reads or deletes journal rows,
+# which take one step each.
 RENEWAL_MERGE_MIN_STEPS: Final = 128
 
 # At most this many rows are indexed, sorted or skipped without yielding.
