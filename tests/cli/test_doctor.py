@@ -233,6 +233,7 @@ def describe(node, status=(), peers=(), **health: str) -> None:
     checks = [{"name": name, "status": state, "reason": "its reason"} for name, state in health.items()]
     node.documents = {"/v1/cluster/status": status, "/v1/peers": peers, "/health": {"checks": checks}}
     node.documents["/v1/problems"] = {"problems": [], "not_checked": []}
+    node.documents["/v1/checks"] = {"checks": []}
 
 
 def test_node_problems_are_reported(doctor, fake_node):

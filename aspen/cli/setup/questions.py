@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 import typer
 
+from aspen.cli.public_names import is_public_name
 from aspen.cli.setup.files import Addresses
 from aspen.config import is_address
 from aspen.config.sections import DnsServerConfig
@@ -22,23 +23,6 @@ from aspen.peers.local_addresses import is_local_address, machine_address, own_a
 _NO_ADDRESS: Final = "none"
 _LABEL: Final = re.compile(r"[a-z0-9_-]{1,63}")
 _ORIGIN_CHARS: Final = 200  # This leaves room for a key of 52 characters below it.
-_PUBLIC_NAME: Final = re.compile(r"(?:(?!-)[a-z0-9-]+(?<!-)\.)+[a-z][a-z0-9-]+")
-_RESERVED_TLDS: Final = frozenset(
-    {
-        "alt",
-        "arpa",
-        "corp",
-        "example",
-        "home",
-        "internal",
-        "invalid",
-        "lan",
-        "local",
-        "localdomain",
-        "localhost",
-        "test",
-    }
-)
 
 
 class ClusterChoices(msgspec.Struct, frozen=True):
@@ -96,7 +80,7 @@ class Questions:
             acme = earlier.acme
         else:
             question = f"Serve https://{origin} with a certificate from Let's Encrypt, and accept its terms?"
-            acme = self.is_interactive and _is_public_name(origin) and typer.confirm(question, err=True)
+            acme = self.is_interactive and is_public_name(origin) and typer.confirm(question, err=True)
         if acme:
             _parse_acme_origin(origin)
 
@@ -171,13 +155,9 @@ def parse_origin(text: str) -> str:
     return origin
 
 
-def _is_public_name(origin: str) -> bool:
-    return bool(_PUBLIC_NAME.fullmatch(origin)) and origin.rpartition(".")[2] not in _RESERVED_TLDS
-
-
 def _parse_acme_origin(text: str) -> str:
     origin = parse_origin(text)
-    if not _is_public_name(origin):
+    if not is_public_name(origin):
         raise InputError(
             f"no public CA issues certificates for {origin}: with --acme, the --origin must be a host name "
             "in a domain that you have registered, such as dns.example.com"

@@ -30,6 +30,7 @@ const RULE_LISTS = ["update_self", "update_selfsub"];
 const WARNINGS = {
   "open-updates": ["bad", "Anyone can change this zone."],
   "address-or-key": ["warn", "Either the address or the key grants access."],
+  "only-exclusions": ["warn", "Some transfers or updates are refused."],
 };
 /** For each setting: its label, its hint, and the meaning of an empty list. */
 const SETTINGS = {

@@ -1,4 +1,4 @@
-"""A zone's ACLs for queries, transfers and updates, and warnings about ACLs that are too permissive.
+"""A zone's ACLs for queries, transfers and updates, and warnings about ACLs that are probably wrong.
 
 An ACL entry is either `NETWORK`, which allows every request from that network, or `NETWORK#KEY`, which also
 requires a signature with that TSIG key. In addition to each ACL, a zone has a key list (`transfer_keys` or
@@ -29,6 +29,7 @@ from aspen.operations.zone_data import ZoneSettings
 
 OPEN_UPDATES: Final = "open-updates"
 ADDRESS_OR_KEY: Final = "address-or-key"
+ONLY_EXCLUSIONS: Final = "only-exclusions"
 _ALL_IPV4: Final = Networks(["0.0.0.0/0"])
 _GLOBAL_IPV6: Final = Networks(["2000::/3"])
 """Global unicast addresses (RFC 3587)."""
@@ -145,7 +146,16 @@ def acl_warnings(zone: str, settings: ZoneSettings) -> tuple[ZoneFinding, ...]:
     else:
         warnings += _address_or_key_warnings(zone, updates)
     warnings += _address_or_key_warnings(zone, transfers)
+    for kind, entries in (("update", settings.update_acl), ("transfer", settings.transfer_acl)):
+        if has_only_negations(entries):
+            warnings.append(_only_exclusions_warning(zone, kind))
     return tuple(warnings)
+
+
+def _only_exclusions_warning(zone: str, kind: str) -> ZoneFinding:
+    explanation = "has only exclusions, so it admits nobody: add the networks that it should admit"
+    reason, summary = f"{kind}_acl {explanation}", f"the list of networks for {kind}s {explanation}"
+    return ZoneFinding("warning", zone, "", ONLY_EXCLUSIONS, reason, summary=summary, setting=f"{kind}_acl")
 
 
 def _open_updates_warning(zone: str, updates: _AccessLists) -> ZoneFinding:
