@@ -295,7 +295,7 @@ class ExtendedQuicConnection(QuicConnection):
         if new_limit - stream.max_stream_data_local < NET_STREAM_WINDOW_BYTES // 4:
             return False  # Update rarely, because each update costs a frame.
         stream.max_stream_data_local = new_limit
-        self._queue_stream(stream)
+        self._streams_credited[stream_id] = stream
         return True
 
     def _write_stream_limits(

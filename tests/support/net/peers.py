@@ -255,8 +255,10 @@ class Peer:
     @contextmanager
     def frame_stream_stalled(self):
         """Transmit nothing on the QUIC stream for frames during the block."""
-        with patch.object(self.connection.quic._streams[FRAMES], "is_blocked", True):
+        quic = self.connection.quic
+        with patch.object(quic._streams[FRAMES], "is_blocked", True):
             yield
+        quic._queue_stream(quic._streams[FRAMES])
         self.endpoint.mark_dirty(self.connection)
 
     async def request_tcp_offer(self) -> Offer:
