@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import secrets
 import shutil
 import subprocess
 import sys
@@ -230,7 +231,8 @@ def https_cluster(
     settings: Mapping[str, str] | None = None,
 ) -> Iterator[Cluster]:
     """Runs nodes with the default timing profile that serve both HTTP and HTTPS."""
-    cluster = Cluster(folder, size, own_sessions=False, settings=settings)
+    # Several of these clusters run at once, and a node refuses to found a second one with the same secret.
+    cluster = Cluster(folder, size, own_sessions=False, settings=settings, cookie=secrets.token_hex())
     for node in cluster:
         node.__class__ = InstalledNode
         assert isinstance(node, InstalledNode)
