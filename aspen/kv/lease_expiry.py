@@ -7,7 +7,8 @@ restarts them all.
 
 If elections were more frequent than the TTL, an abandoned lease would never expire. A new leader therefore
 writes *checkpoints* for a lease that is overdue: one that seems to exist only because of an election. A
-checkpoint records how much of the TTL is spent, and later leaders grant only the remainder.
+checkpoint records how much of the TTL is spent, and later leaders grant only the remainder. This needs
+leaders that last for at least half a second.
 
 Expiry and checkpoint commands name the log index of the lease's last logged renewal, and leave the lease
 alone if another renewal is applied first. They can't see a renewal in memory. So once the leader has issued

@@ -18,7 +18,6 @@ import shlex
 import tomllib
 from configparser import ConfigParser
 
-import promql_parser
 import pytest
 import typer
 import yaml
@@ -94,7 +93,6 @@ def test_other_blocks_parse():
         "ini": lambda code: ConfigParser(strict=False, interpolation=None).read_string(code),
         "yaml": yaml.safe_load,
         "python": ast.parse,
-        "promql": promql_parser.parse,
     }
     for block in ALL:
         if block.language not in ("sh", "text", ""):

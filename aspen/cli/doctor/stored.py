@@ -1,4 +1,7 @@
-"""Checks the zones and services that the cluster stores, as far as the token may read them."""
+"""Checks the zones and services that the cluster stores, as far as the token may read them.
+
+The CNAME records of variants are not checked.
+"""
 
 from __future__ import annotations
 

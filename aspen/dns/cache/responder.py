@@ -3,6 +3,8 @@
 Each process has one `Responder`, which all of its transports share. They add their own framing, cookies and
 padding afterwards. The responder observes most changes by itself, at the start of each batch of queries.
 Only packets and settings have no cheap version, so it either reads them again or is told (see `Changes`).
+
+The pipeline answers the queries that need a read barrier, and those for zones while the node is behind.
 """
 
 from __future__ import annotations

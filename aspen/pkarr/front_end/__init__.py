@@ -10,6 +10,9 @@ The node receives the client's own socket with every such connection, and serves
 connection that it has accepted itself. No request ever reaches a route through a local socket, so the admin
 guard can't mistake a worker for the client.
 
+Each PUT crosses between two processes, which adds to the total CPU time. A client resumes its TLS session
+only if it reaches the same worker again.
+
 In the node, `supervisor` runs the workers, and `link` talks to one of them. A worker consists of `worker`,
 `connection` and `splice`. Both sides use `messages`, `channel`, `handover` and `tunnel`.
 """

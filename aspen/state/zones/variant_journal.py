@@ -4,7 +4,8 @@ The journal holds the changes of each layer, but what a view showed depends on b
 in memory for the names that they touched, and the combined records of then and now are compared.
 
 All secondaries of the zone need a full transfer after a variant was replaced by an upload in chunks, and
-after a zone with variants was signed, unsigned, or imported while signed.
+after a zone with variants was signed, unsigned, or imported while signed. So do they after a variant was
+created or deleted, and after a change to a view's keys or secondaries.
 """
 
 from __future__ import annotations

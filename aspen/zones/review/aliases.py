@@ -1,4 +1,7 @@
-"""Checks the ALIAS records whose targets are private, or aren't the same for all of their clients."""
+"""Checks the ALIAS records whose targets are private, or aren't the same for all of their clients.
+
+The holders of a view's TSIG key count as clients, as do the secondaries of a zone without `views`.
+"""
 
 from __future__ import annotations
 
