@@ -19,7 +19,6 @@ import asyncio
 import concurrent.futures
 import os
 import sys
-import threading
 from _queue import Empty, SimpleQueue  # gevent replaces these in `queue`.
 from _thread import RLock
 from collections.abc import Callable, Coroutine
@@ -52,13 +51,12 @@ def _unpatched(module: str, name: str) -> Any:
 
 
 def _start_thread(target: Callable[[], None]) -> Callable[[], None]:
-    """Start a thread of the operating system. Return a function that joins it, unless gevent is in use."""
-    if _uses_gevent():
-        _unpatched("_thread", "start_new_thread")(target, ())
-        return lambda: None
-    thread = threading.Thread(target=target, name="aspen-client", daemon=True)
-    thread.start()
-    return lambda: None if _uses_gevent() else thread.join()
+    """Start a daemon thread of the operating system, and return a function that joins it.
+
+    A `threading.Thread` would break gevent's handler for forks, if gevent were patched in afterwards.
+    """
+    join: Callable[[], None] = _unpatched("_thread", "start_joinable_thread")(target).join
+    return join
 
 
 class Flag:
