@@ -136,7 +136,7 @@ SECONDARY_ZONES = {
     "create a private secondary child": Case(SIGNED_PARENT, follow(CHILD, views=INTERNAL)),
     "make a secondary child private": Case((*SIGNED_PARENT, follow(CHILD)), follow(CHILD, views=INTERNAL)),
     "consume a catalog below a signed zone": Case(
-        SIGNED_PARENT, post(f"{CHILD}/consumer", {"primaries": [PRIMARY]})
+        SIGNED_PARENT, post(f"{CHILD}/consumer?publish=true", {"primaries": [PRIMARY]})
     ),
     "retransfer": Case((follow(PARENT),), post(f"{PARENT}/retransfer")),
     "promote": Case((follow(PARENT),), delete(f"{PARENT}/primaries")),
