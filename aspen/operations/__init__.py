@@ -145,6 +145,8 @@ class PathParameter(msgspec.Struct, frozen=True, eq=False):
     schema: Mapping[str, object] | None = None
     slashes: bool = True
     """True if the value may contain slashes, and so extends to the end of the path."""
+    is_domain_name: bool = False
+    """True if a malformed value gets status 422, like any invalid domain name, and not 400."""
 
 
 class Body(msgspec.Struct, frozen=True):

@@ -54,12 +54,13 @@ ZONE: Final = PathParameter(
     "zone",
     "The zone's name. Encode a slash as `%2F`. The root zone can also be written as `...`.",
     slashes=False,
+    is_domain_name=True,
 )
 ZONE_OR_VARIANT: Final = replace(
     ZONE,
     description=ZONE.description + " `example.com..internal` selects the variant for the view `internal`.",
 )
-KEY_NAME: Final = PathParameter("name", "The key's name, which is a domain name.")
+KEY_NAME: Final = PathParameter("name", "The key's name, which is a domain name.", is_domain_name=True)
 _NO_ZONE: Final = {404: "The zone doesn't exist."}
 _NO_CHANGE: Final = {404: "The zone or the change doesn't exist."}
 _RULES: Final = {

@@ -1,6 +1,7 @@
 """The OpenAPI document is served and matches the routes."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -45,6 +46,18 @@ async def test_document_lists_every_route_of_its_listener(nodes, empty_node):
     assert set(response.json["components"]["schemas"]) >= {"Problem", "NewToken", "TokenInfo"}
     metrics = paths["/metrics"]["get"]["responses"]
     assert (set(metrics["200"]["content"]), set(metrics) >= {"401", "403"}) == ({"text/plain"}, True)
+
+
+async def test_status_for_a_malformed_name_in_the_path_is_documented(empty_node):
+    paths = (await empty_node.get("/openapi.json")).json["paths"]
+    undocumented = []
+    for template, item in paths.items():
+        for method in item.keys() & {"get", "put", "post", "patch", "delete"} if "{" in template else ():
+            path = re.sub(r"\{\w+\}", ".empty-label", template)
+            response = await empty_node.request(method.upper(), path)
+            if str(response.status) not in item[method]["responses"]:
+                undocumented.append((method, template, response.status))
+    assert not undocumented
 
 
 async def test_concurrent_requests_share_one_build(empty_node, monkeypatch):

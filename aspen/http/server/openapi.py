@@ -62,7 +62,8 @@ _AUTH_ERRORS: Final = {
     401: "The bearer token is missing or wrong.",
     403: "The caller lacks permission, or the request is cross-origin.",
 }
-GENERIC_ERRORS: Final = _COMMON_ERRORS | _BODY_ERRORS | _AUTH_ERRORS
+_NAME_ERRORS: Final = {422: "The domain name in the path is invalid."}
+GENERIC_ERRORS: Final = _COMMON_ERRORS | _BODY_ERRORS | _AUTH_ERRORS | _NAME_ERRORS
 """The errors that are not specific to an operation. The manual lists them only once."""
 
 KEY_CONFLICTS: Final = "With a key: `request_reused`, `already_applied` or `possibly_incomplete`."
@@ -132,6 +133,8 @@ def _operation_spec(operation: Operation) -> dict[str, Any]:
         errors |= _BODY_ERRORS
     if operation.right is not Permission.PUBLIC:
         errors |= _AUTH_ERRORS
+    if any(param.is_domain_name for param in operation.in_path):
+        errors |= _NAME_ERRORS
     responses = {
         str(operation.status): _response_spec(
             operation.response_description, operation.answer, operation.headers
