@@ -116,7 +116,7 @@ class Builder:
             return
         glue = {"name": "ns", "type": "A", "ttl": 60, "data": [self._address()]}
         new = {"name": zone, "nameservers": [f"ns.{zone}"], "records": [glue], "settings": settings}
-        await self._send("POST", "zones", new)
+        await self._send("POST", "zones?publish=true", new)  # A signed parent may show a private child.
         for view in ("", *self._some(self._views, 0.4)):
             self._layers.append(f"{zone}.{view}" if view else zone)
             for _ in range(self._random.randint(1, 4 if view else 10)):
