@@ -25,8 +25,9 @@ pytestmark = pytest.mark.thorough
 
 MAX_RUNS = 150
 SHOWN_LINES = 10
-INTRICATE_SEEDS = (317, 330, 334)
-"""Two zones with an ALIAS into each other, a delegation in a nested view, and a key that joins a view."""
+INTRICATE_SEEDS = (317, 322, 330, 334)
+"""Two zones with an ALIAS into each other, a zone with a variant that becomes a secondary, a delegation in a
+nested view, and a key that joins a view."""
 
 
 class Exported(NamedTuple):

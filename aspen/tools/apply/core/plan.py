@@ -552,6 +552,8 @@ class _Planner:
         if not self._goal.prune or not any(step.kind in ("zone", "view", "forward") for step in steps):
             return
         for name, zone in self._wanted.zones.items():
+            if not zone.config.has_source:  # It has lost its variants in an earlier step.
+                continue
             old = self._current.zones.get(name, zone)
             views = {view for view, layer in old.layers.items() if view and layer.maintained}
             if old.has_signatures and len(zone.layers) > 1:  # A new one may come to shadow the zone's others.
