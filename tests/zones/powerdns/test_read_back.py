@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import dns.message
 import dns.query
+import dns.serial
 import pytest
 from structlog.testing import capture_logs
 
@@ -149,6 +150,14 @@ def test_requested_serial_is_kept(api):
 def test_policy_raises_serial_of_zone_file(api):
     earliest = date_serial()
     assert api.create(nameservers=[], zone=TEXT, soa_edit_api="DEFAULT")["serial"] >= earliest
+
+
+def test_policy_never_sets_a_large_serial_back(api):
+    """The file's serial is newer than the zone's (RFC 1982), and the date is newer than the file's."""
+    before = date_serial() + 2**30
+    api.create(serial=before, soa_edit_api="DEFAULT")
+    api.ok("PUT", ZONE, {"zone": TEXT})
+    assert dns.serial.Serial(api.zone()["serial"]) > before
 
 
 def test_change_catches_up_with_the_date(api):
