@@ -219,4 +219,5 @@ def test_without_systemd_it_prints_the_command_that_runs_the_node(lab, boot):
         result = set_up(server)
         assert result["voters"] == voters
         assert ORIGIN in server.block(f"dig +short @{server.host.address} {ORIGIN} SOA")
-        options = f"--join {server.block('aspen cluster ticket --setup')}"
+        ticket = server.block("set -a; . /etc/aspen/aspen.env; aspen cluster ticket --setup")
+        options = f"--join {ticket}"

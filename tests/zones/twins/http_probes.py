@@ -102,10 +102,12 @@ def _requests(operation: Operation) -> Iterator[tuple[str, str | None]]:
 
 
 async def _call(
-    session: aiohttp.ClientSession, operation: Operation, headers: dict[str, str]
+    session: aiohttp.ClientSession, operation: Operation, headers: dict[str, str], **params: str
 ) -> Observations:
     for target, body in _requests(operation):
-        async with session.request(operation.method, target, data=body, headers=headers) as response:
+        async with session.request(
+            operation.method, target, params=params, data=body, headers=headers
+        ) as response:
             content = await response.text()
         assert response.status != 500, target
         if content and response.content_type.endswith("json"):
@@ -153,7 +155,9 @@ async def query_statistics(twin: Twin, names: Sequence[str]) -> Observations:
             seen += msgspec.to_builtins(event.queries)
     yield "watch", _normalized(seen)
     async with http_session(twin, "admin", OUTSIDER) as session:
-        async for request, (status, top) in _call(session, queries.TOP, {"Aspen-Token": twin.queries_token}):
+        headers = {"Aspen-Token": twin.queries_token}
+        # On a slow machine, the first queries would leave the default window, at other times in each twin.
+        async for request, (status, top) in _call(session, queries.TOP, headers, window="1h"):
             top["series"] = sum(sum(step["rcodes"].values()) for step in top.get("series", ()))
             yield request, (status, top)
 

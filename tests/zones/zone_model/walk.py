@@ -355,6 +355,9 @@ class Walk(ExitStack):
         aspen("cluster", "restore", file, "--data-dir", folder, "--node-id", 1)
         file.unlink()
         self._start_node(folder, init=False)
+        # The leader's first renewal moves the serials of signed zones past the lost ones.
+        node = self._handle.node
+        self._handle.run(node.dnssec.renewal.run(node.clock.wall_ms(), 0))
         self._zones, self._deleted, self._access = self._backup
         self._forget_private_exports()
         self._backup = None
@@ -390,6 +393,10 @@ class Walk(ExitStack):
     def _check_rejection(self, interface: Any, method: str, target: Target, *arguments: Any) -> None:
         with pytest.raises(Rejected):
             self._call(interface, method, target, *arguments)
+        if interface is self._updates:
+            deleted_names = {change.name for change in arguments[0] if change.type is None}
+            if deleted_names & self._shown(target).aliased():
+                return  # The other interfaces delete the ALIAS with its name, so they may accept this.
         errors = set()
         for other in (self._http, self._dry_run, self._embedded):
             if hasattr(other, method):
