@@ -13,7 +13,6 @@ from aiohttp import web
 
 from aspen.errors import HttpError, KeyValueStoreError
 from aspen.http.server.reply import Response
-from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Router
 from aspen.kv.folders import Folders
 from aspen.kv.managed_keys import ManagedKeys, require_unmanaged
@@ -85,8 +84,6 @@ class FolderRoutes:
 
 
 def _readable_prefix(call: Call) -> bytes:
-    if "prefix" not in call.query:
-        raise bad_query("specify a prefix (an empty prefix matches all keys)")
     prefix: bytes = call.query["prefix"]
     call.caller.require_key_access([prefix], write=False)
     return prefix

@@ -134,7 +134,7 @@ class Search:
     async def get(self, call: Call) -> SearchAnswer:
         require_data(self._proposer)
         caller = call.caller
-        query = _Query(call.query.get("q", ""))
+        query = _Query(call.query["q"])
         results = _Results(call.route.operation.response_bytes)
         stop_reasons: dict[str, StopReason] = {}
         # The response budget limits how many searches wait for the lock.

@@ -88,6 +88,7 @@ LIST: Final = _zones(
     "List zones",
     "One page of zones, sorted by name.",
     answer=ZoneList,
+    errors={422: "A domain name is invalid."},
     parameters=(
         Parameter("after", "Return only the zones that sort after this name."),
         Parameter("for", "Return only the zone that contains this domain name.", right=Permission.ANY_ZONE),

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from itertools import product
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.support.http.node_helpers import routed_paths
 pytestmark = pytest.mark.both_loops
 
 JSON = "application/json"
+ENDLESS_OR_DISRUPTIVE = r"watch|/v1/cluster/(?!status)"
 
 
 def schema_ref(schema: str):
@@ -48,16 +50,48 @@ async def test_document_lists_every_route_of_its_listener(nodes, empty_node):
     assert (set(metrics["200"]["content"]), set(metrics) >= {"401", "403"}) == ({"text/plain"}, True)
 
 
-async def test_status_for_a_malformed_name_in_the_path_is_documented(empty_node):
+@pytest.mark.parametrize("text", [".empty-label", "%C2%AB%12", "%FF", "a" * 600])
+async def test_status_for_a_malformed_parameter_is_documented(empty_node, text):
+    await empty_node.send("POST", "/v1/zones", {"name": "a.test", "nameservers": ["ns.example."]})
     paths = (await empty_node.get("/openapi.json")).json["paths"]
     undocumented = []
     for template, item in paths.items():
-        for method in item.keys() & {"get", "put", "post", "patch", "delete"} if "{" in template else ():
-            path = re.sub(r"\{\w+\}", ".empty-label", template)
-            response = await empty_node.request(method.upper(), path)
-            if str(response.status) not in item[method]["responses"]:
-                undocumented.append((method, template, response.status))
+        if re.search(ENDLESS_OR_DISRUPTIVE, template):
+            continue
+        for method in sorted(item.keys() & {"get", "put", "post", "patch", "delete"}):
+            for target in malformed_targets(template, item[method], text):
+                response = await empty_node.request(method.upper(), target, Connection="close")
+                if str(response.status) not in item[method]["responses"]:
+                    undocumented.append((method, target[:80], response.status))
     assert not undocumented
+
+
+async def test_missing_query_parameter_is_named(empty_node):
+    paths = (await empty_node.get("/openapi.json")).json["paths"]
+    tried = []
+    for template, item in paths.items():
+        for method in sorted(item.keys() & {"get", "put", "post", "patch", "delete"}):
+            parameters = item[method].get("parameters", ())
+            required = [each["name"] for each in parameters if each["in"] == "query" and each["required"]]
+            if required:
+                path = template.format(zone="a.test", server="localhost")
+                response = await empty_node.request(method.upper(), path, Connection="close")
+                assert response.status == (422 if path.startswith("/api/") else 400), path
+                assert f"the parameter {required[0]} is required" in response.body.decode(), path
+                tried.append((method, path))
+    assert ("delete", "/v1/forwards") in tried
+
+
+def malformed_targets(template, operation, text):
+    """Put the text in the path, and in each query parameter in turn, with and without the required ones."""
+    placeholder = re.compile(r"\{\w+\}")
+    if placeholder.search(template):
+        yield placeholder.sub(text, template)
+    parameters = [each for each in operation.get("parameters", ()) if each["in"] == "query"]
+    required = {each["name"]: "a.test" for each in parameters if each["required"]}
+    for parameter, others in product(parameters, ({}, required) if required else ({},)):
+        query = others | {parameter["name"]: text}
+        yield placeholder.sub("a.test", template) + "?" + "&".join(map("=".join, query.items()))
 
 
 async def test_concurrent_requests_share_one_build(empty_node, monkeypatch):

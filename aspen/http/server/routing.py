@@ -30,6 +30,7 @@ from aspen.http.server.reply import Reply, Response
 from aspen.http.server.request import (
     Query,
     Upload,
+    bad_query,
     freshness_headers,
     parameter_parser,
     parse_query_string,
@@ -271,6 +272,7 @@ class Route:
         self._defaults = {
             param.name: param.default for param in query_parameters if param.default is not None
         }
+        self._required = [param.name for param in query_parameters if param.required]
         self.parameter_rights = {param.name: param.right for param in operation.parameters if param.right}
         """Some query parameters declare their own permission, which replaces that of the operation."""
         self._path_parsers = [readers[param] for param in operation.in_path]
@@ -286,11 +288,14 @@ class Route:
 
     def query(self, request: Request) -> Query:
         """Parse the query string and fill in defaults. Raises `HttpError` 400."""
-        if not request.query_string or self.operation.handler_reads_query:
+        if not (request.query_string or self._required) or self.operation.handler_reads_query:
             return self._defaults.copy()
         query = parse_query_string(
             request, self._query_parsers, ignore_unknown=self.operation.ignores_unknown
         )
+        for name in self._required:
+            if name not in query:
+                raise bad_query(f"the parameter {name} is required")
         return self._defaults | query if self._defaults else query
 
     def path_values(self, path_parameters: Sequence[str]) -> list[Any]:

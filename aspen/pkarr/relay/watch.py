@@ -89,10 +89,7 @@ class PacketWatch:
         return self.watch_key(call)
 
     async def watch_key(self, call: Call) -> Response:
-        key_text = call.query.get("key")
-        if key_text is None:
-            raise HttpError(400, "bad_query", "the query parameter `key` is required")
-        key = parse_key(key_text)
+        key = parse_key(call.query["key"])
         with self._policy.watching(call.request):
             return await self.stream(call, key)
 

@@ -198,7 +198,7 @@ class PowerDnsRoutes:
         max_bytes = max(limits.ZONE_SEARCH_BYTES, int(available_bytes() * limits.ZONE_SEARCH_MEMORY_SHARE))
         results = await self.zone_search.find(
             call.caller,
-            call.query.get("q", ""),
+            call.query["q"],
             limit,
             max_bytes=max_bytes,
             zones=object_type in ("all", "zone"),

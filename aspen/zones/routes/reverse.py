@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from aspen.http.permissions import may_know, zone_resource
-from aspen.http.server.request import bad_query
 from aspen.http.server.routing import Call, Caller, Router
 from aspen.operations import reverse as operations
 from aspen.operations.reverse import NewReverseZones, ReverseZones, ReverseZonesCreated
@@ -33,8 +32,6 @@ class ReverseRoutes:
         )
 
     async def find(self, call: Call) -> ReverseZones:
-        if "network" not in call.query:
-            raise bad_query("the parameter network is required")
         await call.wait_for_consistency(self._proposer)
         return await find_reverse_zones(
             self._zones,

@@ -307,8 +307,6 @@ class ZoneRoutes:
         return _import_response(name, result)
 
     async def create_copy(self, call: Call, apex: bytes) -> ZoneImported:
-        if "source" not in call.query:
-            raise bad_query("the parameter source is required")
         source = zone_name_from_text(call.query["source"])
         call.caller.require_access(zone_resource(*source), write=False)
         if (earlier := await self._changes.resume(apex)) is not None:
