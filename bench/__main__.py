@@ -41,7 +41,6 @@ NAMES: Final = (
     "services",
     "shares",
     "signing",
-    "size",
     "snapshot",
     "endpoints",
 )
@@ -62,7 +61,7 @@ def main() -> int:
     here = Path(__file__).parent
     parser = argparse.ArgumentParser(prog="python -m bench")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "dashboard"]))
+    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join([*NAMES, "size", "dashboard"]))
     options, extra_options = parser.parse_known_args()
     if extra_options and not options.names:
         parser.error(f"{extra_options[0]}: name the benchmark that this option applies to")
