@@ -73,9 +73,9 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.load_profile("seeded" if RUN.seed else "fixed")
     if RUN.seed:
         config.option.hypothesis_seed = RUN.seed
+    # Hypothesis checks that something refers to its own generator, but can't see into a frozen heap.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
     if hasattr(config, "workerinput"):
-        # Hypothesis checks that something refers to its own generator, but can't see into the frozen heap.
-        config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
         if "ASPEN_TEST_KUBE_CONTEXT" not in os.environ:  # The container tests need their daemons' network.
             leave_machine_network()
         return

@@ -190,6 +190,7 @@ def functions() -> dict[str, list[FunctionType]]:
         if importlib.import_module(f"aspen.raft.core.{path.stem}").__file__ != str(path):
             raise LookupError(f"{path.stem} is compiled; mutations need the source")
     for each in gc.get_objects():
-        if type(each) is FunctionType and each.__code__.co_filename in found:
+        is_function = type(each) is FunctionType and each.__name__ != "__annotate__"
+        if is_function and each.__code__.co_filename in found:
             found[each.__code__.co_filename].append(each)
     return found
