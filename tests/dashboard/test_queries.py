@@ -195,8 +195,10 @@ def test_lookup_asks_the_question_that_was_meant(page, ui_node):
     expect(page.locator("main")).not_to_contain_text("view")
 
     token = send(page, "PUT", "/v1/tokens/reader", read=["zone:*"])["token"]
+    url = page.url
+    page.goto("about:blank")  # Otherwise, the page might notice its new user first, and reload itself.
     page.set_extra_http_headers({"X-Forwarded-For": STRANGER, "Authorization": f"Bearer {token}"})
-    page.reload()
+    page.goto(url)
     page.get_by_label("Client address").clear()
     for question, answer in (
         ("192.0.2.21", "four.office.lan."),

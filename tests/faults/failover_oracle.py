@@ -43,7 +43,8 @@ def ask(node: FaultyNode, name: Name, *, tcp: bool = False) -> tuple[str, ...]:
         if tcp:
             response = dns.query.tcp(query, **options)
         else:
-            response, _ = dns.query.udp_with_fallback(query, **options)
+            # Another node's late response to an earlier query can arrive at the same port.
+            response, _ = dns.query.udp_with_fallback(query, ignore_unexpected=True, **options)
     except OSError, EOFError, dns.exception.Timeout:
         return NO_RESPONSE
     return tuple(texts(response, "A")) or (dns.rcode.to_text(response.rcode()),)

@@ -308,6 +308,8 @@ class Zone:
 
     def reset(self, view: str, name: str, rrtype: str | None) -> None:
         own = self.layers[view]
+        if rrtype in ADDRESSES and name in own.aliased() and self.shown(view).data(name, rrtype):
+            raise Rejected(f"{name} has an ALIAS")
         if WHOLE_NAME in own.hidden.get(name, ()):  # The zone's other types stay hidden.
             del own.hidden[name]
             base_types = self.layers[""].types(name)
