@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.nightly, needs("go")]
 def test_rows_are_measured(peer, capsys):
     require(*requests.PROGRAMS[peer])
     rows = [row for row in requests.ROWS if row.site.peer == peer]
-    requests.main([f"--only={','.join(row.name for row in rows)}", "--seconds=0.2", "--rounds=1"])
+    requests.main([f"--only={','.join(row.name for row in rows)}", "--seconds=1", "--rounds=1"])
     figures = {each["name"]: each for each in map(figure, capsys.readouterr().out.splitlines()) if each}
     for row in rows:
         result = figures[f"{row.prefix}_{row.figure}"]

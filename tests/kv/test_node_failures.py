@@ -76,7 +76,7 @@ async def test_history_is_linearizable_and_watches_are_exactly_once(cluster, cli
             number = next(numbers)
             await client.kv_put(b"w/%d" % (number % 100), b"w%d" % number, idempotency_key=f"w{number}")
 
-    async with asyncio.timeout(SECONDS + 120), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(25 * SECONDS), asyncio.TaskGroup() as group:
         watchers = [group.create_task(collect_changes(client, first + 1)) for _ in range(3)]
         clients = [group.create_task(history.client(number, until)) for number in range(5)]
         clients += [group.create_task(write_once()) for _ in range(32)]

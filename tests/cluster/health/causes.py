@@ -307,7 +307,10 @@ CAUSES = {
     "certificate_pending": _without_certificate(),
     "acme_failing": _without_certificate("the last order failed"),
     "delegation_missing": lambda scene: patch.object(_acme_of(scene), "_findings", lambda: _UNDELEGATED),
-    "https_incomplete": lambda scene: patch.object(_acme_of(scene)._port, "error", "the port is in use"),
+    # A node that doesn't need the port closes it periodically, which would clear the error.
+    "https_incomplete": lambda scene: patch.multiple(
+        _acme_of(scene)._port, error="the port is in use", close=lambda: None
+    ),
     "https_differs": _https_differs,
     "resolvers_down": partial(_resolvers, 2),
     "resolver_failing": partial(_resolvers, 1),

@@ -2,9 +2,8 @@
 
 import pytest
 
-from tests.support.node_handle import NodeHandle
-from tests.support.real_node import real_node
-from tests.support.waiting import eventually
+from tests.support.node_handle import quiet_node
+from tests.support.state.zone_helpers import follow_aliases
 
 pytestmark = pytest.mark.thorough
 
@@ -17,8 +16,8 @@ DIFFERENCES = "$TTL 60\nwiki A 10.0.0.1 ; private\ndocs ALIAS wiki\n"
 
 @pytest.fixture
 async def node(tmp_path):
-    async with real_node(tmp_path) as started:
-        yield NodeHandle(started)
+    async with quiet_node(tmp_path) as handle:
+        yield handle
 
 
 async def post(node, path, body):
@@ -42,12 +41,10 @@ async def test_same_records_keep_the_serial(node, signed):
     if signed:  # The zone and the variant get delegations that their files lack.
         await post(node, f"{ZONE}/dnssec", {})
 
-    async def has_alias_addresses():
-        text = await export(node, VARIANT)
-        return text.count("192.0.2.1") == text.count("10.0.0.1") == 2
-
-    await eventually(has_alias_addresses)
+    await follow_aliases(node)
     before = {path: await export(node, path) for path in (ZONE, VARIANT)}
+    assert before[VARIANT].count("192.0.2.1") == before[VARIANT].count("10.0.0.1") == 2
+    assert ("corp\t" in before[VARIANT]) == signed
     history = await node.get_json(f"{ZONE}/history")
     outdated_alias = (ZONE, FILE + "@ A 192.0.2.99\n")
     for path, text in ((ZONE, FILE), (VARIANT, DIFFERENCES), outdated_alias, *before.items()):
