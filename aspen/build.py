@@ -12,8 +12,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "0.5.0"
-RELEASE_COMMITS: Final = 2914
+RELEASE: Final = "0.6.0"
+RELEASE_COMMITS: Final = 3205
 """The `git rev-list --count` of the last release. Later commits are numbered relative to it."""
 VERSION_VARIABLE: Final = "ASPEN_BUILD_VERSION"
 """The environment variable that provides the version when a source tree is built without git."""
