@@ -290,16 +290,17 @@ class _Connection:
             receipt(self._close_reason)
             return
         self._pending_receipts += 1
+        is_transmitted = False
         try:
             self._kept_socket = self._kept_socket or self.transport.get_extra_info("socket").dup()
             interval_ms = _DNS_TCP_SENT_POLL_MIN_MS
-            while not self._has_transmitted(end):
+            while not (is_transmitted := self._has_transmitted(end)):
                 self._update_send_timer()
                 await asyncio.sleep(interval_ms / 1_000)
                 interval_ms = min(2 * interval_ms, _DNS_TCP_SENT_POLL_MAX_MS)
         finally:
             # The client may have received the rest and disconnected since the last poll.
-            receipt("" if self._has_transmitted(end) else self._close_reason)
+            receipt("" if is_transmitted or self._has_transmitted(end) else self._close_reason)
             self._pending_receipts -= 1
             if self._kept_socket is not None and not self._pending_receipts:
                 self._kept_socket.close()
@@ -310,7 +311,8 @@ class _Connection:
         """Return True if the first `end` bytes of our replies have left this machine.
 
         An acknowledgement would be better proof, but a client that has all it wants may reset the connection
-        without sending one.
+        without sending one. While the connection is open, the result may be a false negative, because an
+        acknowledgement between the two system calls isn't counted.
         """
         sock = self._kept_socket
         if sock is None or (info := tcp_info(sock)) is None:

@@ -4,6 +4,7 @@ The readers turn the clock as they read, so minutes on a slow link pass in a mom
 """
 
 import asyncio
+import itertools
 import os
 import socket
 import ssl
@@ -19,6 +20,7 @@ from structlog.testing import capture_logs
 
 from aspen.base import limits
 from aspen.base.progress_deadline import ProgressDeadline
+from aspen.base.send_queue import send_queue_bytes
 from aspen.client import Client, NodeClient
 from aspen.client.plain import BlockingClusterClient, BlockingNodeClient, finish
 from aspen.errors import ClientUnavailable
@@ -148,6 +150,29 @@ async def test_transfers_are_served_while_they_advance_and_logged_truthfully(
     metrics = (await node.get("/metrics")).body
     assert b'aspen_dns_transfers_total{form="AXFR"} 3' in metrics
     assert b"aspen_dns_transfers_aborted_total 6" in metrics
+
+
+@pytest.mark.source
+@pytest.mark.parametrize("readings_before", [0, 1])
+async def test_transfer_is_complete_whenever_it_is_acknowledged(connect, nodes, monkeypatch, readings_before):
+    """The acknowledgement arrives in the middle of the first measurement, or of any second one."""
+    node = await nodes.start()
+    await load_zone(node, texts(0))
+    link = await connect(node.dns_address)
+    readings = itertools.count()
+
+    def acknowledge_and_measure(sock):
+        if next(readings) == readings_before:
+            link.sock.recv(16_384)
+            link.sock.shutdown(socket.SHUT_WR)  # The FIN carries the acknowledgement.
+        return send_queue_bytes(sock)
+
+    monkeypatch.setattr("aspen.nameserver.stream.send_queue_bytes", acknowledge_and_measure)
+    link.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, False)  # Delay acknowledgements.
+    with capture_logs() as logs:
+        link.write(dns.message.make_query("zone.example", "AXFR").to_wire(prepend_length=True))
+        await eventually(lambda: outcomes(logs))
+    assert outcomes(logs) == [("zone_transferred", None)]
 
 
 async def test_a_slow_secondary_leaves_slots_for_others_and_has_a_time_limit(connect, turn_clock, nodes):
