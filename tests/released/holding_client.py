@@ -11,7 +11,12 @@ from aspen.client import Client, Counter, Lock, ServiceInstance, Services, Sessi
 
 async def main(addrs: list[str]) -> None:
     increments = 0
-    async with Client(addrs) as client, Session(client, 30_000) as session, Lock(session, b"lock"):
+    async with (
+        # A node may stop just as an increment is sent. The idempotency key makes it safe to repeat.
+        Client(addrs, idempotent_writes=True) as client,
+        Session(client, 30_000) as session,
+        Lock(session, b"lock"),
+    ):
         instance = ServiceInstance(("192.0.2.7",), port=80)
         keeping = asyncio.create_task(Services(client).keep("web", "one", instance, ttl_ms=30_000))
         while not (await client.kv_scan(prefix=b"stop")).entries:
