@@ -6,6 +6,7 @@ They run one at a time in a second thread. Under gevent, that is a greenlet, lik
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import inspect
 import logging
@@ -14,7 +15,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from threading import Thread
 from typing import Any, Self
 
 from aspen.client.blocking import Wrapper
@@ -51,7 +51,8 @@ class Registration:
         )
         self._job = owner._submit(self._keep(call), on_done=self._wake_all)
         try:
-            Thread(target=self._run_steps, name="aspen-registration", daemon=True).start()
+            # Under gevent, a `threading.Thread` raises `KeyError` if its greenlet ends in a forked child.
+            _thread.start_new_thread(self._run_steps, ())
             self._has_begun.wait()
             if not self._has_reported:
                 self._job.result()

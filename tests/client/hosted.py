@@ -111,6 +111,24 @@ def child_leaves_what_its_parent_holds():
         assert len(services.instances(MODE).instances) == 1
 
 
+def child_ends_a_callback_quietly():
+    """Under gevent, the child has a copy of the greenlet that runs a registration's callbacks."""
+    events = []
+
+    def on_change(_):
+        events.append("called")
+        wait_until(lambda: "forked" in events)
+
+    with Services(client).keep(MODE, "b", ServiceInstance(addresses=["192.0.2.1"]), on_change=on_change):
+        wait_until(lambda: events)
+        pid = os.fork()
+        events.append("forked")
+        if not pid:
+            time.sleep(0.1)  # The callback's shorter sleep ends first.
+            os._exit(0)
+        assert os.waitpid(pid, 0)[1] == 0
+
+
 def child_does_not_renew():
     """The holder forks and dies. Its lock must become free while its child still uses the client."""
     read_end, write_end = os.pipe()
@@ -153,6 +171,7 @@ threads_share_a_client()
 computing_does_not_stop_renewals()
 dropped_clients_leave_nothing()
 child_leaves_what_its_parent_holds()
+child_ends_a_callback_quietly()
 child_does_not_renew()
 if MODE == "threads":  # gevent doesn't support multiprocessing.
     pool_receives_errors()
