@@ -126,7 +126,7 @@ class Registration:
             if self._steps:
                 try:
                     self._steps.popleft()()
-                except Exception:
+                except Exception, SystemExit:  # In a greenlet, `sys.exit` would end the whole program.
                     log.exception("a callback of Services.keep has failed")
             elif self._job.done.is_set:
                 return

@@ -10,6 +10,7 @@ if MODE == "gevent":
 
 import asyncio  # noqa: E402
 import gc  # noqa: E402
+import logging  # noqa: E402
 import multiprocessing  # noqa: E402
 import os  # noqa: E402
 import threading  # noqa: E402
@@ -82,6 +83,18 @@ def dropped_clients_leave_nothing():
             next(dropped.kv_follow(key=MODE))
     del dropped
     wait_until(lambda: all(now <= then for now, then in zip(usage(), before, strict=True)))
+
+
+def exit_in_a_callback_is_only_logged():
+    """gevent ends the program if `SystemExit` leaves a greenlet."""
+    records = []
+    log = logging.getLogger("aspen.client.services")
+    log.addFilter(records.append)
+    instance = ServiceInstance(addresses=["192.0.2.1"])
+    with Services(client).keep(MODE, "c", instance, on_change=lambda _: records or sys.exit(3)):
+        wait_until(lambda: records)
+    log.removeFilter(records.append)
+    assert records[0].exc_info[0] is SystemExit
 
 
 def child_leaves_what_its_parent_holds():
@@ -170,6 +183,7 @@ def resources_left_open():
 threads_share_a_client()
 computing_does_not_stop_renewals()
 dropped_clients_leave_nothing()
+exit_in_a_callback_is_only_logged()
 child_leaves_what_its_parent_holds()
 child_ends_a_callback_quietly()
 child_does_not_renew()
