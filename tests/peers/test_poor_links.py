@@ -4,12 +4,13 @@ import os
 
 import pytest
 
+from aspen.raft.core.state import RAFT_MESSAGE_BYTES
 from tests.support.lab.lab import HostNode
 from tests.support.lab.relayed import NO_MDNS, bootstrap_cluster, on_lan
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.root, needs("tc", "nft")]
+pytestmark = [pytest.mark.root, needs("tc", "nft", "nstat")]
 
 
 def limit_uplink(node: HostNode, rate: str) -> None:
@@ -66,7 +67,9 @@ def test_catching_up_sends_the_log_about_once(lab):
     wait_until(lambda: "caught up" in learner.log(), "the learner reports that it has caught up", 90)
     assert learner.request("GET", "/v1/kv/200?consistency=stale").status == 200
     received_bytes = int(learner.on.run("grep", "lan:", "/proc/net/dev").split()[1])
-    assert received_bytes < 1.3 * 200 * 10_000
+    # On a busy machine, TCP may time out. The append that had partly arrived is then sent again.
+    timeouts = int(leader.on.run("nstat", "-asz", "TcpExtTCPAbortOnTimeout").split()[2])
+    assert received_bytes < 1.3 * 200 * 10_000 + timeouts * RAFT_MESSAGE_BYTES
 
 
 @pytest.mark.slow
