@@ -2,6 +2,7 @@
 
 To join, the client looks up its own ID with `find_node` (BEP 5), starting from its contacts and the bootstrap
 nodes. The same lookup checks the connection after another lookup was inconclusive, or after a quiet period.
+After each failure, the client looks up a different ID.
 
     CONNECTED ── an attempt fails ──▶ JOINING ── `_DHT_JOIN_ATTEMPTS` in a row have failed ──▶ UNREACHABLE
 
@@ -23,8 +24,8 @@ from aspen.base import limits
 from aspen.base.internal_errors import log_internal_error
 from aspen.base.tasks import Tasks, wait_at_most
 from aspen.identity import Address
+from aspen.pkarr.core import krpc
 from aspen.pkarr.core.dht_lookup import Lookup
-from aspen.pkarr.core.krpc import DhtResponse
 from aspen.pkarr.dht_socket import DhtSocket, Search
 
 log = structlog.get_logger("aspen.pkarr.dht")
@@ -132,15 +133,17 @@ class DhtConnection:
         def has_enough() -> bool:
             return len(responders.difference(bootstrap)) >= limits.DHT_ENOUGH_NODES
 
-        def on_response(address: Address, _: DhtResponse) -> None:
+        def on_response(address: Address, _: krpc.DhtResponse) -> None:
             responders.add(address)
             if has_enough():
                 self._record_success()
 
         now = asyncio.get_running_loop().time
         timeout_s = limits.DHT_LOOKUP_MS / 1_000
-        own_id = self._socket.own_id
-        search = Search(self._socket, own_id, on_response, bootstrap=bootstrap, finds_nodes=True)
+        target = self._socket.own_id
+        if self._failed_attempts:  # In a small DHT, the same target would lead to the same silent nodes.
+            target = krpc.target(target + str(self._failed_attempts).encode())
+        search = Search(self._socket, target, on_response, bootstrap=bootstrap, finds_nodes=True)
         await search.run(now() + timeout_s, can_end_early=lambda: is_check and has_enough())
         if has_enough():
             return
@@ -149,7 +152,7 @@ class DhtConnection:
             self._record_failure("no DHT node responds" if has_addresses else "no bootstrap node resolves")
             return
         # These few nodes are either a tiny DHT, or bootstrap servers whose contacts are silent.
-        probe = Search(self._socket, own_id)
+        probe = Search(self._socket, target)
         await probe.run(now() + timeout_s)
         if probe.lookup.is_conclusive:
             self._record_success()

@@ -7,6 +7,7 @@ import pytest
 from aspen.errors import NetworkError
 from aspen.nameserver.dht_fallback import DNS_DHT_WAIT_MS
 from aspen.pkarr.client import DhtSource, Publisher
+from aspen.pkarr.core.krpc import decode
 from tests.support.pkarr.model_dht import BITS, ModelDht, now_s, simulated
 from tests.support.pkarr.small_dht import publishing
 from tests.support.state.signed_packets import ALICE, KEY, NOW_US, PACKET, A, packet, somebody
@@ -59,6 +60,23 @@ async def test_bootstrap_server_alone_is_no_connection(contact_count):
         with pytest.raises(NetworkError):
             (await client.get(KEY)).result()
         assert (state(client), client.connection.failure) == ("UNREACHABLE", "too few DHT nodes respond")
+
+
+@simulated
+async def test_client_joins_although_the_contacts_near_its_id_are_silent():
+    dht = ModelDht(seeded(2), loss=0)
+    silent = [node for node in range(999) if dht.is_silent(node)][:8]
+    responsive = [node for node in range(999) if not dht.is_silent(node)][:8]
+    receive = dht.receive
+
+    def answer_by_target(data, address, protocol):
+        arguments = decode(data)[b"a"]
+        dht.router_contacts = lambda: silent if arguments[b"target"] == arguments[b"id"] else responsive
+        receive(data, address, protocol)
+
+    dht.receive = answer_by_target
+    async with dht.client() as client:
+        assert await client.connection.join()
 
 
 @each_seed
