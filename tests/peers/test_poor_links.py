@@ -69,7 +69,7 @@ def test_catching_up_sends_the_log_about_once(lab):
     received_bytes = int(learner.on.run("grep", "lan:", "/proc/net/dev").split()[1])
     # On a busy machine, TCP may time out. The append that had partly arrived is then sent again.
     timeouts = int(leader.on.run("nstat", "-asz", "TcpExtTCPAbortOnTimeout").split()[2])
-    assert received_bytes < 1.3 * 200 * 10_000 + timeouts * RAFT_MESSAGE_BYTES
+    assert received_bytes < 1.3 * 200 * 10_000 + min(timeouts, 1) * RAFT_MESSAGE_BYTES
 
 
 @pytest.mark.slow
