@@ -27,6 +27,24 @@ def voters(at: Machine) -> list[int]:
     return [member["node_id"] for member in told.get("members", ()) if member["role"] == "voter"]
 
 
+def test_node_without_systemd_is_checked_and_backed_up(request, tmp_path):
+    pages = blocks_for(request)
+    (administer,), (nightly,) = pages["how-to/install.md"], pages["reference/cluster.md"]
+    with on_one_lan(tmp_path, 1, **NO_WORKERS) as (server,):
+        server.run("mount -t tmpfs tmpfs /run")  # This hides the real machine's systemd.
+        printed = server.run("aspen setup --origin aspen.example.com --json")
+        server.start(json.loads(printed)["run_command"], STARTED)
+        server.run("aspen setup")
+        assert "0 problems" in server.run(f"exec 2>&1\n{administer}")
+
+        # Run the line as cron(8) would: five time fields, then a shell command with escaped percent signs.
+        *times, command = nightly.rstrip("\n").split(maxsplit=5)
+        assert times == ["0", "3", "*", "*", "*"]
+        server.run('mkdir -p .local/bin && ln -s "$(command -v aspen)" .local/bin')  # as pipx does
+        server.run(f"env -i HOME=$PWD PATH=/usr/bin:/bin sh -c {shlex.quote(command.replace(PERCENT, '%'))}")
+        server.run("aspen cluster verify /var/backups/aspen-[1-7].backup")
+
+
 def test_cluster_lifecycle(request, tmp_path):
     with on_one_lan(tmp_path, 4, **NO_WORKERS) as machines:
         run_lifecycle(blocks_for(request), *machines)
@@ -36,7 +54,7 @@ def run_lifecycle(
     pages: dict[str, list[str]], one: Machine, two: Machine, three: Machine, four: Machine
 ) -> None:
     """Bootstrap, grow and shrink a cluster, rotate a key, back up, recover and restore."""
-    keygen, node_run, grow, nightly, restore = pages["reference/cluster.md"]
+    keygen, node_run, grow, restore = pages["reference/cluster.md"]
     (shrink,) = pages["how-to/membership.md"]
     (rotate,) = pages["how-to/rotate-secrets.md"]
     preview, recover = pages["how-to/backup.md"]
@@ -64,11 +82,7 @@ def run_lifecycle(
 
     assert f"was {ids[1]}" in two.run(rotate)
 
-    # Run the line as cron(8) would: five time fields, then a shell command with escaped percent signs.
-    *times, command = nightly.rstrip("\n").split(maxsplit=5)
-    assert times == ["0", "3", "*", "*", "*"]
-    one.run(f"sh -c {shlex.quote(command.replace(PERCENT, '%'))}")
-    (backup,) = one.run("ls /var/backups/aspen-[1-7].backup").split()
+    one.run("aspen cluster backup aspen.backup")
 
     # Two of the three nodes are lost permanently.
     one.run("aspen kv put newer 'than the backup'")
@@ -84,7 +98,7 @@ def run_lifecycle(
 
     # Restore into an empty directory, then run the doctor from another machine with a token.
     alone.stop()
-    one.run(f"rm -rf /var/lib/aspen && cp {backup} aspen.backup")
+    one.run("rm -rf /var/lib/aspen")
     there = {"ASPEN_HTTP_ADDR": "192.0.2.1:8080", "ASPEN_ADMIN_TOKEN": "known-elsewhere"}
     one.start(restore, STARTED, ASPEN_COOKIE=CLUSTER_SECRET, **there)
     token = there["ASPEN_ADMIN_TOKEN"]

@@ -108,6 +108,8 @@ async def _prepare(machine: Machine, plan: Plan, report: Report) -> None:
     config.validate()
     if _admin_url(config) != DEFAULT_ADDR and "ASPEN_ADDR" not in machine.variables():
         machine.add_variables({"ASPEN_ADDR": _admin_url(config)})  # The backups need it.
+    if not machine.has_service and "ASPEN_DATA_DIR" not in machine.variables():
+        machine.add_variables({"ASPEN_DATA_DIR": str(machine.data_dir)})  # Commands can't ask a unit for it.
 
 
 def _manages_certificate(machine: Machine, https: HttpsConfig) -> bool:
