@@ -132,6 +132,19 @@ def test_a_member_that_was_given_auto_cluster_can_run_the_command_again(machine)
     assert plan(machine).config_text == edited
 
 
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [("aspen.env", "ASPEN_DATA_DIR={}\n"), ("aspen.toml", f'data_dir = "{{}}"\n{WRITTEN}')],
+    ids=["variable", "setting"],
+)
+def test_a_configured_data_directory_is_used(tmp_path, file, text):
+    elsewhere = tmp_path / "elsewhere"
+    (tmp_path / file).write_text(text.format(elsewhere))
+    machine = Machine(tmp_path, tmp_path / "data")
+    assert machine.data_dir == machine.config().data_path == elsewhere
+    assert f"--data-dir={elsewhere}" in machine.run_command()
+
+
 def test_an_unclosed_quote_is_reported_without_the_secret(machine):
     machine.environment_file.write_text(f'ASPEN_CLUSTER_SECRET="{SECRET}\n')
     with pytest.raises(AspenError, match=r"ASPEN_CLUSTER_SECRET .* no closing quote") as raised:

@@ -45,9 +45,9 @@ class Machine:
         """The settings for a new cluster. The file exists until the cluster has stored them."""
         self.restoring_file = config_dir / "setup-restoring"
         """The digest of the backup that is being restored. The file exists until that node has been tried."""
-        self._default_data_dir = data_dir
+        self._defaults = {**NODE_DEFAULTS, "data_dir": str(data_dir)}
+        self.data_dir = self.config().data_path
         unit = self._unit()
-        self.data_dir = Path(unit.flags.get("data_dir", data_dir))
         self.has_service = bool(unit.active_state)
         """Whether systemd is running, and has Aspen's units."""
         self._account = pwd.getpwuid(os.geteuid())
@@ -57,8 +57,7 @@ class Machine:
     def _unit(self) -> Unit:
         """Return the installed unit, or the equivalent of `run_command` if there is none."""
         environment = dict(parse_environment_file(read_text(self.environment_file)))
-        flags = {"data_dir": str(self._default_data_dir)}
-        return find_unit(self.config_file) or Unit(SERVICE, environment, flags)
+        return find_unit(self.config_file) or Unit(SERVICE, environment, flags={})
 
     def variables(self) -> dict[str, str]:
         return self._unit().environment
@@ -70,7 +69,7 @@ class Machine:
             config_file=self.config_file if self.config_file.exists() else None,
             environment=unit.environment,
             flags={**unit.flags, **(overrides or {})},
-            defaults=NODE_DEFAULTS,
+            defaults=self._defaults,
         ).config
 
     def create_directories(self) -> None:
