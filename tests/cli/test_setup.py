@@ -145,6 +145,13 @@ def test_a_configured_data_directory_is_used(tmp_path, file, text):
     assert f"--data-dir={elsewhere}" in machine.run_command()
 
 
+@pytest.mark.parametrize("path", ["", "data"])
+def test_a_data_directory_that_depends_on_the_working_directory_is_refused(tmp_path, path):
+    (tmp_path / "aspen.env").write_text(f"ASPEN_DATA_DIR={path}\n")
+    with pytest.raises(AspenError, match=r"must be an absolute path: .*ASPEN_DATA_DIR"):
+        Machine(tmp_path, tmp_path / "data")
+
+
 def test_an_unclosed_quote_is_reported_without_the_secret(machine):
     machine.environment_file.write_text(f'ASPEN_CLUSTER_SECRET="{SECRET}\n')
     with pytest.raises(AspenError, match=r"ASPEN_CLUSTER_SECRET .* no closing quote") as raised:

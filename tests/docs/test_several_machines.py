@@ -33,7 +33,8 @@ def test_node_without_systemd_is_checked_and_backed_up(request, tmp_path):
     with on_one_lan(tmp_path, 1, **NO_WORKERS) as (server,):
         server.run("mount -t tmpfs tmpfs /run")  # This hides the real machine's systemd.
         printed = server.run("aspen setup --origin aspen.example.com --json")
-        server.start(json.loads(printed)["run_command"], STARTED)
+        supervised = server.start(f"exec {json.loads(printed)['run_command']}", STARTED)
+        assert int(server.run("cat /var/lib/aspen/node.pid")) == supervised.process.pid
         server.run("aspen setup")
         assert "0 problems" in server.run(f"exec 2>&1\n{administer}")
 

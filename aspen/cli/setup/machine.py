@@ -22,7 +22,7 @@ from aspen.cli.node.installed import Unit, as_unit_user, find_unit
 from aspen.cli.setup.files import with_variables
 from aspen.config import ClusterBootstrapConfig
 from aspen.config.sources import NODE_DEFAULTS, load_config
-from aspen.errors import AspenError
+from aspen.errors import AspenError, ConfigError
 from aspen.transport.tls.certificates import SelfSigned
 
 # The lifetime of a certificate from `aspen setup`.
@@ -47,6 +47,8 @@ class Machine:
         """The digest of the backup that is being restored. The file exists until that node has been tried."""
         self._defaults = {**NODE_DEFAULTS, "data_dir": str(data_dir)}
         self.data_dir = self.config().data_path
+        if not self.data_dir.is_absolute():
+            raise ConfigError(f"data_dir must be an absolute path: see {self.config().sources['data_dir']}")
         unit = self._unit()
         self.has_service = bool(unit.active_state)
         """Whether systemd is running, and has Aspen's units."""
@@ -143,14 +145,15 @@ class Machine:
             raise AspenError(f"a node is running in {self.data_dir}: stop it, and run this command again")
 
     def run_command(self) -> str:
-        """Return the shell command with which root runs the node in the foreground."""
+        """Return the command with which root runs the node. The node replaces it, and so gets its signals."""
         words = [sys.argv[0], "node", "run", f"--config={self.config_file}", f"--data-dir={self.data_dir}"]
         account = self._account
         if account.pw_uid != os.geteuid():
             user = [f"--reuid={account.pw_name}", f"--regid={account.pw_gid}", "--init-groups"]
             port_53 = ["--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service"]
             words = ["setpriv", *user, *port_53, *words]
-        return f"(set -a; . {shlex.quote(str(self.environment_file))}; exec {shlex.join(words)})"
+        script = f"set -a; . {shlex.quote(str(self.environment_file))}; exec {shlex.join(words)}"
+        return shlex.join(["sh", "-c", script])
 
 
 def read_text(file: Path) -> str:
