@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 RELEASE: Final = "0.6.0"
-RELEASE_COMMITS: Final = 3221
+RELEASE_COMMITS: Final = 3228
 """The `git rev-list --count` of the last release. Later commits are numbered relative to it."""
 VERSION_VARIABLE: Final = "ASPEN_BUILD_VERSION"
 """The environment variable that provides the version when a source tree is built without git."""
