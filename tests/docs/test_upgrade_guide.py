@@ -185,4 +185,4 @@ def test_table_of_versions_matches_the_releases():
     documented = {(name, int(level), int(schema)) for name, level, schema in rows}
     assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
     assert max(level for _, level, _ in documented) == LEVEL
-    assert f"`{PREVIOUS_RELEASE.commit[:7]}`" in LEVELS_PAGE
+    assert all(f"`{each.commit[:7]}`" in LEVELS_PAGE for each in RELEASES if "." in each.name)

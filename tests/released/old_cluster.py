@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPException
@@ -38,6 +39,7 @@ CHILD = f"child.{PARENT}"
 CONFIGURED = "configured.example"
 """Changes only in one request, which has an idempotency key and a condition."""
 SUPPLIED_SECRET = "Zk3v9QxT1mB7cW5nR8yLd2Hs6JpA4uGe0oVi"
+SERVICE = "file_server"
 VIEW = "inside"
 VIEW_CLIENT = "127.0.0.77"
 
@@ -128,6 +130,7 @@ class OldCluster(Cluster):
         self.has_delegation_entries = release.level >= 9
         self.has_supplied_secrets = self.has_idempotent_requests = release.level >= 9
         self.has_shared_settings = self.has_notifications = self.has_revoked_secrets = release.level >= 10
+        self.has_shared_entries = self.has_relay_tokens = self.has_consul_names = release.level >= 11
         for node in self:
             node.tree = release.tree()
             make_admin(node)
@@ -202,9 +205,22 @@ class OldCluster(Cluster):
         if self.has_notifications:
             self._destination = {"name": "hook", "url": f"json://{HOST}:{self.primary.http_port}/hook"}
             call(node, "POST", "notifications", self._destination)
+        if self.has_shared_entries:
+            self._put_concurrently(node)
+        if self.has_relay_tokens:
+            call(node, "PUT", "tokens/fleet", {"write": ["relay"]})
+        if self.has_consul_names:
+            call(node, "PUT", f"services/{SERVICE}/host:80", {"addresses": ["192.0.2.7"], "tags": ["v1.2"]})
         self._history = history(node) if self.has_history else []
         self._audit_log = audit_log(node) if self.has_audit_log else []
         self._wait_all_served()
+
+    def _put_concurrently(self, node: NodeProcess) -> None:
+        """Write keys that share log entries."""
+        keys = [f"concurrent{number}" for number in range(64)]
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(lambda key: call(node, "PUT", f"kv/{key}", key.encode()), keys))
+        self._keys += keys
 
     def _create_zone(self, node: NodeProcess, zone: str, signing: Any = None, **settings: Any) -> None:
         call(node, "POST", "zones", {"name": zone, "nameservers": ["ns.example."], "settings": settings})
@@ -399,6 +415,12 @@ class OldCluster(Cluster):
                 secret = self._revoked_token.removeprefix("revoked.")
                 candidate = {"kind": "token", "name": "revoked", "secret": secret}
                 assert call(node, "POST", "revoked-secrets/verify", candidate)["revoked"]
+            if self.has_relay_tokens:
+                rights = {each["name"]: each["write"] for each in call(node, "GET", "tokens")["tokens"]}
+                assert rights["fleet"] == ["relay"]
+            if self.has_consul_names:
+                (instance,) = call(node, "GET", f"services/{SERVICE}")["instances"]
+                assert (instance["id"], instance["tags"]) == ("host:80", ["v1.2"])
 
     def _check_entries(self, entries: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
         """Check for an entry per edit, followed by the release's entries, which may have gained fields."""

@@ -50,11 +50,14 @@ RELEASES = [
     Release("044334bcd09b1ab2a63585b64c44b431e9df662d", "0.3.0", level=8, schema=4),
     Release("f188eb4607c6667990ab016f64a73ac66d4acfab", "0.4.0", level=9, schema=4),
     Release("2bdb323e95f6de72be88bc61410de7c19d53a626", "0.5.0", level=10, schema=4),
+    Release("85eca4aa7e658acd4226e9fac30396ed691c525b", "0.6.0", level=11, schema=4),
 ]
 """Oldest first. See "Make a release" in scripts/README.md."""
 FIRST_RELEASE = RELEASES[0]
-PREVIOUS_RELEASE = RELEASES[-1]
-"""The only release whose members and clients must work with the current code."""
+(PREVIOUS_RELEASE,) = (release for release in RELEASES if release.name == "0.5.0")
+"""The only release whose members and clients must work with the current code. The upgrade guide starts from
+it. scripts/README.md says when to advance it."""
+_LAST_LEVEL_WITH_OLD_LIBRARIES = 10
 
 
 def releases_with(*, level: int = 0, schema: int = 0) -> list[Release]:
@@ -81,7 +84,8 @@ def extract(commit: str, into: Path) -> None:
     _fetch_history()
     with tarfile.open(fileobj=io.BytesIO(_git("archive", commit, "--", ":!tests"))) as tar:
         tar.extractall(into)
-    shutil.copytree(LIBRARIES, into, dirs_exist_ok=True)
+    if level_of_tree(into) <= _LAST_LEVEL_WITH_OLD_LIBRARIES:
+        shutil.copytree(LIBRARIES, into, dirs_exist_ok=True)
     shutil.copy(REPOSITORY / "tests/support/released/missing_names.py", into / "sitecustomize.py")
     compileall.compile_dir(into, quiet=1)  # otherwise, each node that starts would compile it
 
