@@ -12,9 +12,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "0.6.0"
-RELEASE_COMMITS: Final = 3228
-"""The `git rev-list --count` of the last release. Later commits are numbered relative to it."""
+VERSION: Final = "0.7.0.dev0"
+"""Only a release and its candidates have no `.dev0` here. A build of any other commit adds its hash."""
 VERSION_VARIABLE: Final = "ASPEN_BUILD_VERSION"
 """The environment variable that provides the version when a source tree is built without git."""
 _SOURCE: Final = Path(__file__).parents[1]
@@ -22,9 +21,9 @@ _SOURCE: Final = Path(__file__).parents[1]
 
 @cache
 def version() -> str:
-    """Return the version, such as `0.1.0.post488+g0a5793d` (commit 0a5793d, 488 commits after 0.1.0)."""
+    """Return the version: `1.2.0` for a release, and `1.2.0.dev0+g0a5793d` for a commit before it."""
     if not _is_checkout():  # `importlib.metadata` would read the same file, but is slow to import.
-        return _version_in(_SOURCE.glob("aspen_dns-*.dist-info/METADATA")) or f"{RELEASE}+unknown"
+        return _version_in(_SOURCE.glob("aspen_dns-*.dist-info/METADATA")) or f"{VERSION}+unknown"
     # An unpacked source archive has `PKG-INFO` instead of a git history.
     return os.environ.get(VERSION_VARIABLE) or _version_in(_SOURCE.glob("PKG-INFO")) or _version_of_checkout()
 
@@ -41,19 +40,15 @@ def _version_in(metadata_files: Iterable[Path]) -> str | None:
 def _version_of_checkout() -> str:
     import subprocess
 
-    def git(*words: str) -> str:
-        # With --git-dir, git accepts a repository that belongs to another user. `make install` runs as root.
-        command = ["git", f"--git-dir={_SOURCE / '.git'}", *words]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603
-
+    if ".dev" not in VERSION:
+        return VERSION
+    # With --git-dir, git accepts a repository that belongs to another user. `make install` runs as root.
+    command = ["git", f"--git-dir={_SOURCE / '.git'}", "rev-parse", "--short", "HEAD"]
     try:
-        shallow, commit = git("rev-parse", "--is-shallow-repository", "--short", "HEAD").split()
-        after = int(git("rev-list", "--count", "HEAD")) - RELEASE_COMMITS
+        commit = subprocess.run(command, capture_output=True, text=True, check=True).stdout  # noqa: S603
     except (OSError, subprocess.CalledProcessError):
-        return f"{RELEASE}+unknown"
-    if shallow == "true":  # a shallow clone lacks the history needed to count commits
-        return f"{RELEASE}+g{commit}"
-    return f"{RELEASE}.post{after}+g{commit}" if after else RELEASE
+        return f"{VERSION}+unknown"
+    return f"{VERSION}+g{commit.strip()}"
 
 
 def describe() -> str:

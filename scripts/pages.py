@@ -5,11 +5,12 @@
 | docs/reference/cli.md           | The `--help` output of every command                            |
 | docs/reference/http-api.md      | The `/openapi.json` of a temporary node                         |
 | docs/reference/configuration.md | The fields and docstrings of the configuration structs          |
-| docs/reference/limits.md        | `aspen.base.limits` and the template `limits.md.in`                  |
+| docs/reference/limits.md        | `aspen.base.limits` and the template `limits.md.in`             |
 | docs/reference/python-api.md    | The signatures and docstrings of the public packages            |
 | aspen/client/sync.pyi           | The signatures of the asyncio classes that `sync.py` wraps      |
 | aspen/client/requests.py        | The request structs of the HTTP operations                      |
 | aspen/client/responses.py       | The response structs of the HTTP operations                     |
+| deploy/helm/aspen/Chart.yaml    | `aspen.build.VERSION`, for the chart's version                  |
 
 In cli.md, configuration.md and python-api.md, only the text between `BEGIN` and `END` is replaced.
 """
@@ -50,6 +51,7 @@ from page_format import code_list, link, table
 
 import aspen.client
 from aspen import api, deterministic, errors
+from aspen.build import VERSION
 from aspen.cli.node.run import run
 from aspen.client import Client, HealthCheck, NodeClient, ServiceInstance, Session, sync
 from aspen.client.calls import KvCalls
@@ -73,6 +75,7 @@ from aspen.node import Node, bootstrap_node
 from aspen.operations import kv_types
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
+CHART: Final = DOCS.parent / "deploy/helm/aspen/Chart.yaml"
 CLI_PAGE: Final = DOCS / "reference/cli.md"
 HTTP_PAGE: Final = DOCS / "reference/http-api.md"
 SETTINGS_PAGE: Final = DOCS / "reference/configuration.md"
@@ -723,6 +726,11 @@ def body_types() -> dict[Path, str]:
     }
 
 
+def chart() -> str:
+    """Return the Helm chart's description, with the version of the release that it belongs to."""
+    return re.sub(r"(?m)^version: .*", f"version: {VERSION.removesuffix('.dev0')}", CHART.read_text("utf-8"))
+
+
 def _run_ruff(source: str, *arguments: str, file_name: str = SYNC_TYPES.name) -> str:
     """Pipe the source of a generated file through a ruff command."""
     options = [f"--stdin-filename={file_name}", f"--config={DOCS.parent}/pyproject.toml"]
@@ -737,6 +745,7 @@ def main() -> None:
     PYTHON_PAGE.write_text(python_page(PYTHON_PAGE.read_text("utf-8")), "utf-8")
     limits_page.PAGE.write_text(limits_page.render(), "utf-8")
     SYNC_TYPES.write_text(sync_types(), "utf-8")
+    CHART.write_text(chart(), "utf-8")
     for path, source in body_types().items():
         path.write_text(source, "utf-8")
 

@@ -43,8 +43,6 @@ system_problems() {
 checkout_problems() {
   if [[ ! -e .git ]] || ! git rev-parse HEAD &>/dev/null; then
     echo "git can't read a checkout in $checkout. The version and the list of files come from git."
-  elif [[ $(git rev-parse --is-shallow-repository) == true ]]; then
-    echo "this clone is shallow, so the version is unknown. Run: git fetch --unshallow"
   elif [[ $("$python" aspen/build.py) != *+* ]] && ! git diff --quiet HEAD; then
     echo "this commit is a release, but there are uncommitted changes. See: git status"
   fi
@@ -143,7 +141,7 @@ git diff --quiet HEAD || echo "The build includes your uncommitted changes."
 git ls-files --others --exclude-standard --directory --no-empty-directory | sed 's/^/Left out, because git does not track it: /'
 step install_tools "Installing the build tools."
 step build_source_archive "Building the source archive."
-step build_wheel "Building the wheel. The first build takes about ten minutes."
+step build_wheel "Building the wheel. The first build takes about three minutes."
 step build_debian_package "Building the Debian package."
 step build_image "Building the image $image."
 step write_checksums "Writing the checksums."

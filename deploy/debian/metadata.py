@@ -1,15 +1,17 @@
 """Derives the Debian package's metadata from its contents. The Python in the package runs this script.
 
-metadata.py version                 print the version of the Debian package
+metadata.py version                 print the version of the Debian package, given SOURCE_DATE_EPOCH
 metadata.py copyright CONDA_META    print its copyright file, given micromamba's records of that Python
 """
 
 import json
+import os
 import platform
 import re
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 from importlib.metadata import Distribution, PackagePath, distribution, distributions
 from pathlib import Path
 from typing import Any, Final
@@ -68,17 +70,18 @@ LICENSE_FILE: Final = re.compile(r"(LICEN[CS]E|COPYING|NOTICE)(?!.*\.pyc?$)", re
 WIDTH: Final = 79
 
 
-def debian_version(version: str, release: str) -> str:
+def debian_version(version: str, release: str, committed_s: int) -> str:
     """Convert a Python version to the Debian version of its package for a release, such as `debian12`.
 
-    dpkg already sorts `0.2.0`, `0.2.0.post9+gHASH`, `0.2.0.post10+gHASH` and `0.2.1` in that order. Only a
-    pre-release needs a tilde to sort before its release. The revision names the operating system's release,
-    so that a package for a newer one, which has newer libraries, counts as an upgrade.
+    A pre-release needs a tilde to sort before its release. Hashes have no order, so the time of the commit
+    goes before the hash. The revision names the operating system's release, so that a package for a newer
+    one, which has newer libraries, counts as an upgrade.
     """
-    public, plus, local = version.partition("+")
+    public, _, local = version.partition("+")
     public = re.sub(r"(?<=\d)(a|b|rc)(?=\d)", r"~\1", public)
     public = public.replace(".dev", "~~dev")
-    return f"{public}{plus}{local}-1~{release}"
+    commit = f"+{datetime.fromtimestamp(committed_s, UTC):%Y%m%d%H%M%S}.{local}" if local else ""
+    return f"{public}{commit}-1~{release}"
 
 
 def bundled_conda_packages(records: Path, prefix: Path) -> list[dict[str, Any]]:
@@ -180,7 +183,8 @@ def main(command: str, *arguments: str) -> None:
     if command == "version":
         system = platform.freedesktop_os_release()
         # Debian testing and unstable have no VERSION_ID.
-        print(debian_version(distribution(ASPEN).version, system["ID"] + system.get("VERSION_ID", "")))
+        release = system["ID"] + system.get("VERSION_ID", "")
+        print(debian_version(distribution(ASPEN).version, release, int(os.environ["SOURCE_DATE_EPOCH"])))
     elif command == "copyright":
         conda_packages = bundled_conda_packages(Path(*arguments), Path(sys.prefix))
         sys.stdout.buffer.write(copyright_file(list(distributions()), conda_packages).encode())

@@ -27,22 +27,23 @@ def test_versions_sort_in_release_order():
     history = [
         "0.2.0",
         "0.2.0.post1+gfffffff",
-        "0.2.0.post9+g1a2b3c4",
-        "0.2.0.post10+g0000000",
+        "0.2.1.dev0+gfffffff",
+        "0.2.1.dev0+g0000000",
         "0.2.1",
-        "0.10.0.dev1",
+        "0.10.0.dev0+g1a2b3c4",
         "0.10.0a1",
         "0.10.0rc1",
-        "0.10.0rc1.post2+g1234567",
         "0.10.0",
     ]
-    versions = [metadata.debian_version(version, "debian12") for version in history]
+    versions = [
+        metadata.debian_version(version, "debian12", time_s) for time_s, version in enumerate(history)
+    ]
     assert [pair for pair in pairwise(versions) if not is_older(*pair)] == []
 
 
 def test_package_for_a_newer_debian_is_an_upgrade():
     assert is_older(
-        metadata.debian_version("0.2.0", "debian12"), metadata.debian_version("0.2.0", "debian13")
+        metadata.debian_version("0.2.0", "debian12", 0), metadata.debian_version("0.2.0", "debian13", 0)
     )
 
 

@@ -66,11 +66,6 @@ def test_release_must_be_committed(checkout):
     assert "uncommitted changes" in refusal(checkout)
 
 
-def test_clone_must_have_the_history(checkout, tmp_path):
-    git(tmp_path, "clone", "--quiet", "--depth=1", checkout.as_uri(), "shallow")
-    assert "git fetch --unshallow" in refusal(tmp_path / "shallow")
-
-
 @pytest.mark.nightly
 def test_checksums_cover_the_four_files():
     checked = subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=DIST, text=True)
