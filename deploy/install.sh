@@ -53,7 +53,7 @@ prepare_program() {
       ;;
   esac
   rm -rf "$destdir$home.new" "$destdir$home.prepared"
-  [[ -n "${WHEEL_FILE:-}" ]] || echo "Building Aspen. With a C compiler, this takes about ten minutes on two cores."
+  [[ -n "${WHEEL_FILE:-}" ]] || echo "Building Aspen. With a C compiler, this takes about three minutes on two cores."
   # Build in another directory, so that a running node is not disturbed.
   "$python" -m venv "$destdir$home.new"
   PIP_CONSTRAINT="$source_dir/constraints.txt" PIP_BUILD_CONSTRAINT="$source_dir/constraints.txt" \

@@ -18,7 +18,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1 ASPEN_COMPILED_FOLDER=${ASPEN_COMPILED_FO
 rm -rf "$folder"
 "$python" -m venv "$folder"
 if [[ -z ${WHEEL_FILE:-} ]]; then
-  echo "Building the wheel. The first build takes about ten minutes."
+  echo "Building the wheel. The first build takes about three minutes."
   rm -rf "$build/wheel"
   # Compile with the same mypyc as `make install`, `make deb` and the Dockerfile. Older versions of pip take the build's
   # constraints from the first variable, and newer ones from the second.

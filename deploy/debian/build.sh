@@ -126,7 +126,7 @@ rm -rf "$work"
 if [[ -n "${WHEEL_FILE:-}" ]]; then
   echo "[1/3] Staging $WHEEL_FILE, its dependencies and Python."
 else
-  echo "[1/3] Compiling Aspen and staging its dependencies and Python. The first build takes about ten minutes."
+  echo "[1/3] Compiling Aspen and staging its dependencies and Python. The first build takes about three minutes."
 fi
 stage_python
 stage_program

@@ -1,4 +1,4 @@
-# Image for an Aspen node. Build it from the root of the repository, which takes about ten minutes:
+# Image for an Aspen node. Build it from the root of the repository, which takes about three minutes:
 #   docker build --file deploy/docker/Dockerfile --build-arg VERSION=$(python3 aspen/build.py) --tag aspen .
 # Mount a volume at /var/lib/aspen. Configure the node with ASPEN_* variables or a file (--config).
 

@@ -1,6 +1,6 @@
 # Three nodes that discover each other and bootstrap a cluster. Run these commands in this directory:
 #   [ -e .env ] || (umask 077 && echo "ASPEN_CLUSTER_SECRET=$(openssl rand -hex 32)" > .env)
-#   docker compose up --build --wait    # the first build takes about ten minutes
+#   docker compose up --build --wait    # the first build takes about three minutes
 #   docker compose exec aspen-1 aspen cluster status
 #   dig @127.0.0.1 -p 5301 version.bind CH TXT
 # Keep .env. The secret must stay the same when you recreate the containers.
