@@ -59,7 +59,8 @@ settings.register_profile("fixed", settings.get_profile("seeded"), derandomize=T
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("aspen")
-    group.addoption("--nightly", action="store_true", help="add the nightly tests, and use larger sizes")
+    group.addoption("--nightly", action="store_true", help="add the tests that CI leaves to the gate")
+    group.addoption("--large", action="store_true", help="use larger sizes, and more seeds")
     group.addoption("--seed", type=int, default=0, help="generate other cases than the usual ones")
     group.addoption("--strict-skips", action="store_true", help="fail on a skip that skips.toml doesn't list")
     group.addoption("--costs", action="store_true", help=f"write what each file took into {COSTS.name}")
@@ -69,6 +70,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(COLLECTION_GC_THRESHOLD)
     RUN.is_nightly = config.option.nightly
+    RUN.is_large = config.option.large
     RUN.seed = config.option.seed
     settings.load_profile("seeded" if RUN.seed else "fixed")
     if RUN.seed:
@@ -88,7 +90,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     if RUN.seed:
-        options = f"--nightly --seed {RUN.seed}" if RUN.is_nightly else f"--seed {RUN.seed}"
+        options = f"--large --seed {RUN.seed}" if RUN.is_large else f"--seed {RUN.seed}"
         terminalreporter.write_line(f"To repeat a test with the same cases, pass {options}.")
 
 
@@ -117,7 +119,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Add the implied markers. A `timeout` marker on the test itself takes precedence."""
     if "lab" in getattr(item, "fixturenames", ()):
         item.add_marker(pytest.mark.root)
-    if RUN.is_nightly:
+    if RUN.is_large or item.get_closest_marker("nightly"):
         limit_s = NIGHTLY_TIME_LIMIT_S
     else:
         limit_s = SLOW_TIME_LIMIT_S if item.get_closest_marker("slow") else TIME_LIMIT_S

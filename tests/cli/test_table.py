@@ -40,7 +40,7 @@ def list_zones(node, rows: list[tuple[str, str, str]]) -> list[str]:
 
 @example(title=None, rows=[("", "", "")], width=10, encoding="utf-8")
 @example(title="a.example.", rows=[("a", "z" * 250, "")], width=10, encoding="utf-8")
-@settings(max_examples=scaled(50, nightly=150), suppress_health_check=list(HealthCheck))
+@settings(max_examples=scaled(50, large=150), suppress_health_check=list(HealthCheck))
 @given(
     title=st.sampled_from((None, "a.example.")),
     rows=st.lists(st.tuples(CELLS, CELLS, CELLS), max_size=4),

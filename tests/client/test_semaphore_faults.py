@@ -136,7 +136,7 @@ def test_semaphore_keeps_its_limit_and_every_waiter_runs(scenario):
         scenario.partition_machine,
         scenario.kill_majority,
     ]
-    faults *= scaled(1, nightly=6)
+    faults *= scaled(1, large=6)
     choices.shuffle(faults)
     for fault in faults:
         scenario.fill_queue()

@@ -12,7 +12,7 @@ from aspen.client import Client, Lock, Semaphore, Session
 from aspen.errors import ClientError
 from tests.support.real_node import real_node, url_of
 from tests.support.releases import RELEASES
-from tests.support.tiers import scaled
+from tests.support.tiers import matrix
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.both_loops
@@ -100,9 +100,7 @@ async def test_invalid_limits_are_rejected(session):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "release", scaled([OLD_RELEASES[0], OLD_RELEASES[-1]], nightly=OLD_RELEASES), ids=str
-)
+@pytest.mark.parametrize("release", matrix(OLD_RELEASES, in_ci=[OLD_RELEASES[0], OLD_RELEASES[-1]]), ids=str)
 async def test_lock_of_a_release_excludes_a_semaphore(session, url, release):
     tree = await asyncio.to_thread(release.tree)
     semaphore = Semaphore(session, "jobs", 3)

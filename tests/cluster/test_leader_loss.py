@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = scaled(2, nightly=4)
+ROUNDS = scaled(2, large=4)
 BURST = 200
 
 

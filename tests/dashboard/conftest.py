@@ -5,11 +5,11 @@ from zlib import crc32
 import pytest
 
 from tests.support.e2e.browser import NARROW, WIDE, chromium, opened, ui
-from tests.support.tiers import scaled
+from tests.support.tiers import matrix
 
 
 def pytest_generate_tests(metafunc):
-    """Run half of the tests at desktop width and half at phone width. The nightly tier runs all at both.
+    """Run half of the tests at desktop width and half at phone width. The gate runs them at the other width.
 
     A test that needs a particular width, or can run only once, parametrizes `page_width` itself.
     """
@@ -18,7 +18,7 @@ def pytest_generate_tests(metafunc):
     )
     if "page_width" in metafunc.fixturenames and not has_own_width:
         either = (WIDE, NARROW)[crc32(metafunc.function.__name__.encode()) % 2]
-        metafunc.parametrize("page_width", scaled([either], nightly=[WIDE, NARROW]))
+        metafunc.parametrize("page_width", matrix([WIDE, NARROW], in_ci=[either]))
 
 
 @pytest.fixture(scope="module")

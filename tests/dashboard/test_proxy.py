@@ -45,7 +45,7 @@ from tests.support.http.proxies import (
 )
 from tests.support.peers.daemon import Daemon
 from tests.support.programs import require
-from tests.support.tiers import RUN, scaled
+from tests.support.tiers import RUN, matrix
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -165,7 +165,7 @@ def site():
         yield started
 
 
-@pytest.fixture(params=scaled([WIDE], nightly=[WIDE, NARROW]))
+@pytest.fixture(params=matrix([WIDE, NARROW], in_ci=[WIDE]))
 def width(request):
     return request.param
 
@@ -251,7 +251,7 @@ def test_forged_headers_are_replaced(site, recipe):
     assert "admin" not in caller
 
 
-@pytest.mark.parametrize("recipe", scaled(["nginx-careless"], nightly=["nginx-careless", "caddy"]))
+@pytest.mark.parametrize("recipe", matrix(["nginx-careless", "caddy"], in_ci=["nginx-careless"]))
 def test_record_is_saved_under_a_sub_path(browser, site, recipe):
     zone = site.create_zone(f"saved.{recipe}.example")
     with opened(

@@ -33,7 +33,7 @@ def members(networks):
     return {address for address in ADDRESSES if address.packed in networks}
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=20))
+@pytest.mark.parametrize("seed", seeds(2, large=20))
 def test_longest_prefix_decides_and_a_tie_denies(seed):
     rng = random.Random(seed)
     previous = Networks()
@@ -48,7 +48,7 @@ def test_longest_prefix_decides_and_a_tie_denies(seed):
         previous = networks
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=20))
+@pytest.mark.parametrize("seed", seeds(2, large=20))
 def test_negation_applies_to_its_own_view(seed):
     rng = random.Random(seed)
     for _ in range(30):

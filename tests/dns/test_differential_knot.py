@@ -13,7 +13,7 @@ from tests.support.tiers import scaled, seeded
 
 @needs("knotd")
 def test_answers_match_knot(tmp_path):
-    zones = generate(scaled(60, nightly=120), seed=seeded(7))
+    zones = generate(scaled(60, large=120), seed=seeded(7))
     with knot_serving(tmp_path / "knot", [(zone.apex, SOA_AND_NS + zone.text()) for zone in zones]) as knot:
         asked, exceptions, differences = compare(zones, knot, 25, decode=True)
     assert not differences, "\n".join(map(str, differences[:3]))

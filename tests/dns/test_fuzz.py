@@ -64,7 +64,7 @@ def test_mutated_queries(signed):
     assert len(run(12_000, seed=seeded(20_241_121), signed=signed)) > 40
 
 
-@settings(max_examples=scaled(60, nightly=200))
+@settings(max_examples=scaled(60, large=200))
 @given(st.integers(0, 2**32), st.binary(min_size=10, max_size=10), st.binary(max_size=120))
 def test_queries_mutated_by_hypothesis(served, seed, header, tail):
     rng = random.Random(seed)

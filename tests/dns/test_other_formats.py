@@ -323,7 +323,7 @@ def test_size_is_bounded(monkeypatch, limit):
     assert "only a zone file can" in error
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=30))
+@pytest.mark.parametrize("seed", seeds(2, large=30))
 def test_damaged_files_give_valid_records_or_errors(seed):
     rng = random.Random(seed)
     pieces = [*(each.encode() for each in '\0\n\r\t "#%*,./09:;=@[\\]{}²ü\u2028'), b"\xff", b"", b"9" * 5_000]

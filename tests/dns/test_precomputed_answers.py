@@ -121,7 +121,7 @@ def ancestors(name):
     return [name, *ancestors(name[1 + name[0] :])] if name else [b""]
 
 
-@settings(max_examples=scaled(100, nightly=300))
+@settings(max_examples=scaled(100, large=300))
 @given(st.dictionaries(owners, st.dictionaries(types, rdatas, max_size=3), max_size=6), owners, types)
 def test_lookup_is_correct_for_arbitrary_octets(data, other, rrtype):
     names = {owner: {kind: SplitRRset(60, list(of[kind])) for kind in of} for owner, of in data.items()}

@@ -88,7 +88,7 @@ def typed(rrtype: int, data: str) -> bytes:
 
 @needs_judge
 def test_all_types_match_bind():
-    lines = [" ".join(record) for record in generate(scaled(600, nightly=2_000), seed=2026)]
+    lines = [" ".join(record) for record in generate(scaled(600, large=2_000), seed=2026)]
     ours = list(map(read, lines))
     written = [f"{type_name(number)} {format_rdata(number, rdata)}" for number, rdata in ours]
     for texts in (lines, written):

@@ -340,7 +340,7 @@ PIECES = st.sampled_from(
 
 
 @given(st.binary(max_size=300), st.lists(PIECES, max_size=40).map("".join))
-@settings(max_examples=scaled(100, nightly=300))
+@settings(max_examples=scaled(100, large=300))
 def test_arbitrary_input_parses_or_raises_one_error_type(octets, text):
     for data in (octets, text.encode()):
         try:
@@ -385,7 +385,7 @@ RDATA = st.one_of(
 
 
 @given(RDATA)
-@settings(max_examples=scaled(150, nightly=500))
+@settings(max_examples=scaled(150, large=500))
 def test_rdata_round_trips_or_is_rejected(typed):
     rrtype, rdata = typed
     try:

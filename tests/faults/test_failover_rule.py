@@ -29,11 +29,11 @@ def run(folder: Path, faults: str, *options: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(1, nightly=4, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=4, first=1))
 @pytest.mark.root
 def test_names_follow_or_are_reported_within_30_seconds(tmp_path, seed):
     PREVIOUS_RELEASE.tree()  # This skips the test if git doesn't have the release.
-    options = [f"--seed={seed}", *scaled([], nightly=["--hold"])]
+    options = [f"--seed={seed}", *scaled([], large=["--hold"])]
     with ThreadPoolExecutor() as threads:
         runs = list(threads.map(lambda faults: run(tmp_path, faults, *options), FAULTS_BY_CLUSTER))
     output = "".join(done.stdout for done in runs)

@@ -28,9 +28,9 @@ RUN = Path(__file__).with_name("run.py")
 RUNS = {
     # Some scenarios assert that there is no election, so a busy machine must not cause one.
     "stories": "--seconds 0 --election-ms 700 --stories full_disk,failing_fsync,stepping_clocks,one_way_link",
-    "all faults": f"--seconds {scaled(60, nightly=180)} --seed {seeded(1)}",
+    "all faults": f"--seconds {scaled(60, large=180)} --seed {seeded(1)}",
     "every command on few keys": (
-        f"--seconds {scaled(20, nightly=60)} --seed {seeded(1)} --workload keys --faults kill,stop,partition"
+        f"--seconds {scaled(20, large=60)} --seed {seeded(1)} --workload keys --faults kill,stop,partition"
     ),
     "stale reads": "--seconds 12 --faults stop --reads stale",
 }

@@ -18,8 +18,8 @@ pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
 SEED = seeded(20_261_121)
 WORKERS = 20
-BODIES = scaled(1_200, nightly=3_000)
-REQUESTS = scaled(800, nightly=2_000)
+BODIES = scaled(1_200, large=3_000)
+REQUESTS = scaled(800, large=2_000)
 HOST = b"Host: localhost\r\n"
 JSON = b'{"pairs": [{"key": "YQ==", "value": "YQ=="}]}'
 DATE = b"Tue, 14 Nov 2023 22:13:20 GMT"

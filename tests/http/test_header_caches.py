@@ -44,7 +44,7 @@ def outcome_of(decode, *arguments):
         return type(error)
 
 
-@pytest.mark.parametrize("seed", seeds(3, nightly=20))
+@pytest.mark.parametrize("seed", seeds(3, large=20))
 def test_cached_decoder_agrees_with_a_plain_one(seed):
     rng = random.Random(seed)
 
@@ -137,10 +137,10 @@ async def served_by_aiohttp(head: bytes) -> web.BaseRequest | None:
         protocol.connection_lost(None)
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=8))
+@pytest.mark.parametrize("seed", seeds(2, large=8))
 async def test_small_head_is_one_that_aiohttp_accepts_and_reads_alike(seed):
     rng = random.Random(seed)
-    heads = [random_head(rng) for _ in range(scaled(3_000, nightly=20_000))]
+    heads = [random_head(rng) for _ in range(scaled(3_000, large=20_000))]
     accepted = {head: small for head in heads if (small := read_head(head)) is not None}
     assert len(heads) / 20 < len(accepted) < len(heads) / 2
     for head, small in accepted.items():

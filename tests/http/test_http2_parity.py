@@ -1,7 +1,7 @@
 """HTTP/2 gives each generated request the response that HTTP/1.1 gives.
 
 Requests are generated from the node's own `/openapi.json`, so new routes are covered. For a longer run with
-other requests, pass `--nightly --seed N`.
+other requests, pass `--large --seed N`.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from tests.support.tiers import scaled, seeded
 
 pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
-REQUESTS = scaled(250, nightly=1_000)
+REQUESTS = scaled(250, large=1_000)
 SEED = seeded(9113)
 
 # Requests to these paths get no token, because they would change the cluster or contact other servers.

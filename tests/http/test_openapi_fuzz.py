@@ -21,10 +21,10 @@ from tests.support.tiers import scaled
 pytestmark = pytest.mark.slow
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
-EXAMPLES = scaled(1, nightly=4)  # per operation, for both valid and invalid requests
-VALID_EVERY = scaled(2, nightly=1)
+EXAMPLES = scaled(1, large=4)  # per operation, for both valid and invalid requests
+VALID_EVERY = scaled(2, large=1)
 """Every n-th operation gets valid requests."""
-INVALID_EVERY = scaled(15, nightly=1)
+INVALID_EVERY = scaled(15, large=1)
 """Every n-th operation gets invalid requests, which are much slower to generate."""
 EXCLUDED_PATHS = r"watch|/v1/cluster/(?!status)"
 """Endless streams, and operations that would remove the node from its cluster."""

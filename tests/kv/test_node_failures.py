@@ -24,7 +24,7 @@ from tests.support.waiting import eventually, wait_until
 
 pytestmark = pytest.mark.slow
 
-SECONDS = scaled(5, nightly=20)
+SECONDS = scaled(5, large=20)
 
 
 @pytest.fixture

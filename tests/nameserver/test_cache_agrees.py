@@ -23,18 +23,18 @@ def _index_variants_early(monkeypatch):
     monkeypatch.setattr("aspen.state.zones.variant_index.DNS_INDEX_LOOKUPS_PER_RECORD", 1)
 
 
-@pytest.mark.parametrize("seed", seeds(5, nightly=40))
+@pytest.mark.parametrize("seed", seeds(5, large=40))
 async def test_cache_agrees_with_the_pipeline(tmp_path, seed):
-    site = await walk(tmp_path, seed, rounds=scaled(80, nightly=300))
+    site = await walk(tmp_path, seed, rounds=scaled(80, large=300))
     for counts in (site.worker.counts, site.node_process.counts):
         assert counts["entry"] > counts.total() / 5
         assert counts["frame"] > 0
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=10, first=100))
+@pytest.mark.parametrize("seed", seeds(1, large=10, first=100))
 async def test_tiny_cache_agrees_with_the_pipeline(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(limits, "DNS_CACHE_BYTES", 20_000)
-    site = await walk(tmp_path, seed, rounds=scaled(80, nightly=300))
+    site = await walk(tmp_path, seed, rounds=scaled(80, large=300))
     for counts in (site.worker.counts, site.node_process.counts):
         assert counts["entry"] > counts.total() / 50
 

@@ -202,7 +202,7 @@ def random_command(rng):
     return add(apex, owner, *rng.choice([*data, *names, (15, b"\x00\x0a" + wire("www.test."))]))
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=4))
+@pytest.mark.parametrize("seed", seeds(1, large=4))
 def test_cache_matches_pipeline_after_random_changes(seed):
     """Nested zones are created, deleted, disabled and restricted, and their records change."""
     rng = random.Random(seed)

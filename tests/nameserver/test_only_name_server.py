@@ -1,6 +1,6 @@
 """Machines use Aspen as their only name server, as in docs/how-to/forwarding.md.
 
-In the nightly tier, the tests send 100,000 queries and flood a node for a minute. Pass `-s`
+With `--large`, the tests send 100,000 queries and flood a node for a minute. Pass `-s`
 to see their figures.
 """
 
@@ -191,9 +191,9 @@ def find_wrong_answers(network, count, seed=1):
     return errors
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=4))
+@pytest.mark.parametrize("seed", seeds(1, large=4))
 def test_other_clients_see_no_difference(network, seed):
-    assert not find_wrong_answers(network, scaled(1_000, nightly=25_000), seed)
+    assert not find_wrong_answers(network, scaled(1_000, large=25_000), seed)
     print("forwarded:", metric(network.nodes[0], "aspen_dns_upstream_queries_total", result="answered"))
 
 
@@ -249,7 +249,7 @@ def test_no_query_fails_when_one_resolver_stops(network, stop):
     before = metric(node, "aspen_dns_upstream_queries_total")
     log = network.folder / f"dnsperf-{stop}.log"
     # One client can have 256 queries waiting, and they wait 0.8 s for a frozen resolver.
-    command = network.dnsperf_command(node, per_s=scaled(50, nightly=200), seconds=scaled(2, nightly=15))
+    command = network.dnsperf_command(node, per_s=scaled(50, large=200), seconds=scaled(2, large=15))
     dnsperf = network.inner.start(*command, log=log)
     wait_until(lambda: metric(node, "aspen_dns_upstream_queries_total") > before + 10, "queries flow")
     os.kill(network.resolver_pid(RESOLVERS[0]), stop)
@@ -302,7 +302,7 @@ def test_forwarding_loop_dies_out(network):
     with captured(node.on) as frames:
         assert "status: SERVFAIL" in network.dig(node, "looping.public.example")
         wait_until(lambda: not metric(node, "aspen_dns_upstream_waiting"), "the loop ends")
-        if RUN.is_nightly:
+        if RUN.is_large:
             time.sleep(20)  # Show that it doesn't start again.
     datagrams = [frame for frame in frames if b"looping" in frame and frame[23] == socket.IPPROTO_UDP]
     print("datagrams:", len(datagrams))
@@ -317,7 +317,7 @@ def test_flood_causes_no_election(network):
     node = next((node for node in network.nodes if node.node_id == leader_id), network.nodes[0])
     term = node.status()["term"]
     log = network.folder / "flood.log"
-    command = network.dnsperf_command(node, per_s=20_000, seconds=scaled(3, nightly=60))
+    command = network.dnsperf_command(node, per_s=20_000, seconds=scaled(3, large=60))
     dnsperf = network.inner.start(*command, log=log)
     memory_kib = []
     while dnsperf.poll() is None:
@@ -328,7 +328,7 @@ def test_flood_causes_no_election(network):
     print(f"{node}, leader {leader_id}: {results}; memory in KiB: {memory_kib[::10]}")
     assert results["SERVFAIL"] > 0
     assert node.status()["term"] == term
-    if RUN.is_nightly:
+    if RUN.is_large:
         assert memory_kib[-1] < 1.05 * memory_kib[len(memory_kib) // 2]
 
 

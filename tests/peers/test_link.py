@@ -197,7 +197,7 @@ async def test_slow_direct_dial_cleans_up_the_relayed_dial(turn_clock, advance, 
     assert "direct_path_established" not in [entry["event"] for entry in logs]
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=4))
+@pytest.mark.parametrize("seed", seeds(2, large=4))
 async def test_connections_stay_bounded_and_converge_to_one_direct_path(
     turn_clock, advance, start_peer, nowhere, monkeypatch, seed
 ):

@@ -11,9 +11,9 @@ from aspen.pkarr.core.krpc import decode
 from tests.support.pkarr.model_dht import BITS, ModelDht, now_s, simulated
 from tests.support.pkarr.small_dht import publishing
 from tests.support.state.signed_packets import ALICE, KEY, NOW_US, PACKET, A, packet, somebody
-from tests.support.tiers import scaled, seeded, seeds
+from tests.support.tiers import matrix, scaled, seeded, seeds
 
-each_seed = pytest.mark.parametrize("seed", seeds(1, nightly=4))
+each_seed = pytest.mark.parametrize("seed", seeds(1, large=4))
 
 
 def state(client) -> str:
@@ -24,7 +24,7 @@ def state(client) -> str:
 @simulated
 async def test_missing_key_is_denied_in_time_for_the_first_query(silent, least_share):
     dht = ModelDht(seeded(0), silent)
-    count = scaled(40, nightly=1_000)
+    count = scaled(40, large=1_000)
     timely = 0
     async with dht.client() as client:
         for _ in range(count):
@@ -35,12 +35,12 @@ async def test_missing_key_is_denied_in_time_for_the_first_query(silent, least_s
     assert timely >= least_share * count
 
 
-@pytest.mark.parametrize("silent", scaled([0.55], nightly=[0.25, 0.4, 0.55]))
+@pytest.mark.parametrize("silent", matrix([0.25, 0.4, 0.55], in_ci=[0.55]))
 @simulated
 async def test_first_lookup_finds_a_key_through_a_server_that_names_three_contacts(silent):
     dht = ModelDht(seeded(1), silent)
     dht.router_contacts = lambda: dht.chance.sample(range(1 << BITS), 3)
-    count = scaled(15, nightly=200)
+    count = scaled(15, large=200)
     found = 0
     for number in range(count):
         dht.store(published := packet(by=somebody(number)))

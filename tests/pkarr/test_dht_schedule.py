@@ -43,7 +43,7 @@ class Cluster:
         """Start a process that leads for this long, and is then killed."""
         async with self.dht.client() as client, publishing(client) as publisher:
             self.task = self.rounds.new_task(publisher)
-            self.task.interval_ms = scaled(5_000, nightly=self.task.interval_ms)
+            self.task.interval_ms = scaled(5_000, large=self.task.interval_ms)
             began_s = now_s()
             while now_s() < began_s + seconds:
                 await self.task.run(self.wall_ms(), int(1_000 * (now_s() - began_s)))
@@ -72,12 +72,12 @@ class Cluster:
 
 @simulated
 async def test_round_is_spread_over_its_hour_and_repeated():
-    cluster = Cluster(scaled(30, nightly=400))
+    cluster = Cluster(scaled(30, large=400))
     await cluster.lead(2 * HOUR_S + 5 * MINUTE_S)
     hosts = cluster.dht.most_hosts_within(30)
     print(f"{len(cluster.keys)} packets: {hosts} hosts were contacted in the busiest 30 seconds")
     assert hosts < 1_000
-    assert cluster.most_publications_in_30_s() <= scaled(4, nightly=9)
+    assert cluster.most_publications_in_30_s() <= scaled(4, large=9)
     assert cluster.published_s(cluster.keys[0])[0] < MINUTE_S
     for key in cluster.keys:
         first_s, second_s, *_ = cluster.published_s(key)
@@ -85,10 +85,10 @@ async def test_round_is_spread_over_its_hour_and_repeated():
     assert cluster.task.interval_s(cluster.wall_ms()) < HOUR_S + 2 * MINUTE_S
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=4))
+@pytest.mark.parametrize("seed", seeds(1, large=4))
 @simulated
 async def test_no_packet_expires_and_no_burst_follows_restarts_and_outages(seed):
-    cluster = Cluster(scaled(20, nightly=100), seed)
+    cluster = Cluster(scaled(20, large=100), seed)
     chance = cluster.dht.chance
     while now_s() < 3 * HOUR_S:
         await cluster.lead(chance.uniform(10, 30) * MINUTE_S)

@@ -23,7 +23,7 @@ def run_with_damage(seed_count: int) -> Counter[str]:
 
 
 def test_all_invariants_hold():
-    seen = run_with_damage(scaled(8, nightly=100))
+    seen = run_with_damage(scaled(8, large=100))
     for what in ("refills", "refills abandoned", "refills that keep entries", "entries skipped"):
         assert seen[what], what
 

@@ -75,7 +75,7 @@ def test_no_kind_of_write_causes_a_verdict(tmp_path):
     dice = random.Random(seeded(1))
     keys = [dice.randbytes(dice.choice((1, 8, 33, 511))) for _ in range(500)]
     with opened(tmp_path) as store:
-        for _ in range(scaled(60, nightly=1_000)):
+        for _ in range(scaled(60, large=1_000)):
             table = store.tables[dice.choice(("kv", "packets"))]
             with closing(store.pin()) as earlier:
                 with store.write() as txn:
@@ -141,7 +141,7 @@ def test_member_survives_damage_anywhere_in_the_description_of_a_table(member, t
 
 def test_member_survives_any_damage_and_knows_if_its_rows_are_wrong(member, tmp_path):
     dice = random.Random(seeded(2))
-    for _ in range(scaled(30, nightly=1_000)):
+    for _ in range(scaled(30, large=1_000)):
         copy = shutil.copytree(member, tmp_path / "copy")
         path = data_file(copy)
         # Page headers and the first nodes, which are at the end of a page, are the most delicate parts.

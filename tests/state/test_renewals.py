@@ -154,7 +154,7 @@ def check_readers(state, oracle, now_ms):
     worker.release()
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=3))
+@pytest.mark.parametrize("seed", seeds(1, large=3))
 def test_random_commands_give_the_oracles_state(tmp_path, small_journal, seed):
     """Transactions are aborted, the node restarts, and the clock stands still or goes back."""
     dice = random.Random(seed)

@@ -80,7 +80,7 @@ def change(store, dice, pairs):
                 txn.put(key, pairs[key], db=store.tables["kv"])
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=6))
+@pytest.mark.parametrize("seed", seeds(2, large=6))
 def test_power_cuts_at_any_time(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     disk = Disk(tmp_path / "node" / "state-1")

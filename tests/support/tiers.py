@@ -1,22 +1,41 @@
-"""The sizes and seeds of generated tests, which the nightly tier changes (see tests/README.md)."""
+"""The cases that only the gate runs, and the sizes and seeds that the search changes."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+
+import pytest
 
 
 @dataclass
 class Run:
-    """The options `--nightly` and `--seed`. tests/conftest.py sets them before it collects the tests."""
+    """The options `--nightly`, `--large` and `--seed`, which tests/conftest.py sets before collection."""
 
     is_nightly: bool = False
+    is_large: bool = False
     seed: int = 0
 
 
 RUN = Run()
 
 
-def scaled[T](usual: T, *, nightly: T) -> T:
-    """Choose a number of examples or rounds, or a list of cases."""
-    return nightly if RUN.is_nightly else usual
+def matrix(cases: Iterable, *, in_ci: list) -> list:
+    """Return the parameters of a slow test. Those that aren't `in_ci` are marked `nightly`.
+
+    A case that is a tuple holds the values of several arguments.
+    """
+    cases = list(cases)
+    assert all(case in cases for case in in_ci), f"{in_ci} are not all among {cases}"
+
+    def nightly(case):
+        values = case if isinstance(case, tuple) else [case]
+        return pytest.param(*values, marks=pytest.mark.nightly)
+
+    return [case if case in in_ci else nightly(case) for case in cases]
+
+
+def scaled[T](usual: T, *, large: T) -> T:
+    """Choose a number of examples or rounds."""
+    return large if RUN.is_large else usual
 
 
 def seeded(usual: int) -> int:
@@ -24,6 +43,6 @@ def seeded(usual: int) -> int:
     return usual + RUN.seed
 
 
-def seeds(count: int, *, nightly: int | None = None, first: int = 0) -> range:
-    """Return `count` consecutive seeds, or `nightly` of them in the nightly tier."""
-    return range(seeded(first), seeded(first) + scaled(count, nightly=nightly or count))
+def seeds(count: int, *, large: int | None = None, first: int = 0) -> range:
+    """Return `count` consecutive seeds, or `large` of them in the search."""
+    return range(seeded(first), seeded(first) + scaled(count, large=large or count))

@@ -22,10 +22,10 @@ def without_delays(monkeypatch):
     set_limit(monkeypatch, "QUERY_EXACT_BURST", 1_000_000)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=12))
+@pytest.mark.parametrize("seed", seeds(1, large=12))
 async def test_outsider_cannot_tell_the_twins_apart(tmp_path, seed):
     async with twins(tmp_path, seed) as operator:
-        for number in range(scaled(3, nightly=6)):
+        for number in range(scaled(3, large=6)):
             await operator.use_denial("nsec3" if number % 2 else "nsec")
             await operator.run_round(repetitions=3)
             if report := await differences(operator):

@@ -29,7 +29,7 @@ VARIANT = "example.com..internal"
 ALIAS = op("set", "www", "ALIAS", "lb.example.com.")
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=8))
+@pytest.mark.parametrize("seed", seeds(2, large=8))
 async def test_zones_behave_like_the_model(tmp_path, seed):
     async def start_resolver(answer):
         resolver = ScriptedResolver()
@@ -41,27 +41,27 @@ async def test_zones_behave_like_the_model(tmp_path, seed):
     async with AsyncExitStack() as stack:
         servers = [await start_resolver(answer) for answer in (FROM_RESOLVER, FROM_RULE)]
         with Walk(tmp_path, seed, *servers) as walk:
-            await asyncio.to_thread(walk.run, rounds=scaled(1, nightly=6), starts_signed=seed % 2 == 1)
+            await asyncio.to_thread(walk.run, rounds=scaled(1, large=6), starts_signed=seed % 2 == 1)
     assert set(walk.performed) == {"CommandLine", "Http", "Embedded", "PowerDns", "DynamicUpdates"}
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=4))
+@pytest.mark.parametrize("seed", seeds(2, large=4))
 async def test_every_alias_answers_as_its_target_does(tmp_path, seed):
     async with split_site(tmp_path) as site:
         walk = ResolutionWalk(site, seed)
         await walk.populate()
-        for _ in range(scaled(6, nightly=25)):
+        for _ in range(scaled(6, large=25)):
             await walk.take_steps(3)
             await walk.check_aliases()
     assert walk.seen >= {"followed", "warned"}
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=4))
+@pytest.mark.parametrize("seed", seeds(2, large=4))
 async def test_explanations_agree_with_the_server(tmp_path, seed):
     async with split_site(tmp_path) as site:
         walk = ResolutionWalk(site, seed)
         await walk.populate()
-        for _ in range(scaled(5, nightly=20)):
+        for _ in range(scaled(5, large=20)):
             await walk.take_steps(5)
             await walk.check_explanations(40)
     assert walk.seen >= {"view", "zone", "variant", "wildcard", "cname", "alias", "resolver", "unanswered"}

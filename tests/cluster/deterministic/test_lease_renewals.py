@@ -297,7 +297,7 @@ async def test_restarted_follower_learns_of_many_renewals(story):
     assert min(remaining) > DAY_MS - 1_000
 
 
-@pytest.mark.parametrize("seed", seeds(8, nightly=20))
+@pytest.mark.parametrize("seed", seeds(8, large=20))
 async def test_acknowledged_renewal_holds_under_faults(seed):
     """Renewals come late, so that they race with checkpoints and expiries."""
     rng = random.Random(seed)

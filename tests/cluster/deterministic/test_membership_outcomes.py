@@ -170,7 +170,7 @@ async def test_reported_outcomes_are_accurate(monkeypatch):
     monkeypatch.setattr("aspen.base.limits.RAFT_PROPOSE_MS", 600)
     monkeypatch.setattr("aspen.base.limits.RAFT_READ_MS", 600)
     outcomes = set()
-    for seed in seeds(8, nightly=25):
+    for seed in seeds(8, large=25):
         print("seed", seed)
         scenario = Scenario(seed)
         await scenario.cluster[1].control.bootstrap(scenario.cluster.founders())

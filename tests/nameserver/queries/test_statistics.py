@@ -225,7 +225,7 @@ def test_day_of_flooding_is_bounded_and_hides_no_leader(labels):
     # These times fill every bucket of every window.
     for elapsed_s in (*range(0, 82_800, 3_600), *range(82_800, 86_100, 300), *range(86_100, 86_401, 60)):
         queries = [query(weight=1_000)] * 5
-        for _ in range(scaled(2_300, nightly=15_000)):
+        for _ in range(scaled(2_300, large=15_000)):
             name = b"".join(bytes([size]) + random.randbytes(size) for size in labels) + b"\0"
             queries.append((CORP, name, random.getrandbits(16), NXDOMAIN, random.randbytes(16), 1_000))
         statistics.add(queries, START + elapsed_s)

@@ -124,7 +124,7 @@ def holds(log, expected):
     return log.hard_state == expected.hard_state and there == expected.entries[start:]
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=5))
+@pytest.mark.parametrize("seed", seeds(2, large=5))
 def test_power_cuts_at_every_write(seed, tmp_path, monkeypatch):
     dice = random.Random(seed)
     model = [Log(HardState(), ())]

@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.root]
 WWW = "www.example.com"
 SHORT_INTERVALS = "--every 2s --timeout 2s --failures 1 --successes 1 --dns-ttl 0"
 """The timeout is the default one. With a much shorter one, healthy servers fail on a busy machine."""
-FAILURES = scaled(1, nightly=3)
+FAILURES = scaled(1, large=3)
 
 
 def votes(node: HostNode, service: str) -> dict[str, dict]:

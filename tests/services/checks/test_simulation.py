@@ -4,13 +4,13 @@ import pytest
 
 from aspen.services.checks.core.verdicts import VerdictTracker, Votes
 from tests.services.checks.simulation import simulate
-from tests.support.tiers import scaled, seeds
+from tests.support.tiers import matrix, scaled, seeds
 
-DURATION_MS = scaled(60_000, nightly=120_000)
+DURATION_MS = scaled(60_000, large=120_000)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=10))
-@pytest.mark.parametrize("size", scaled([3], nightly=[3, 4, 5]))
+@pytest.mark.parametrize("seed", seeds(1, large=10))
+@pytest.mark.parametrize("size", matrix([3, 4, 5], in_ci=[3]))
 async def test_decisions_follow_the_majority(seed, size):
     counts = await simulate(seed, size, DURATION_MS)
     assert counts["state changes"] >= 3

@@ -186,19 +186,19 @@ async def is_disabled_but_delegated(site: Site, child: str) -> bool:
     return False
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=30))
+@pytest.mark.parametrize("seed", seeds(2, large=30))
 async def test_export_reproduces_the_cluster(exported, site):
     await run(site, exported)
     await assert_reproduced(site, exported)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=100))
+@pytest.mark.parametrize("seed", seeds(1, large=15, first=100))
 async def test_interruption_after_every_step(exported, site):
     await run_step_by_step(site, exported, lambda _: settle(site))
     await assert_reproduced(site, exported)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=200))
+@pytest.mark.parametrize("seed", seeds(1, large=15, first=200))
 async def test_interruptions_within_steps(exported, site, seed):
     generator = random.Random(seed)
 
@@ -221,7 +221,7 @@ async def test_interruptions_within_steps(exported, site, seed):
     await assert_reproduced(site, exported)
 
 
-@pytest.mark.parametrize("seed", scaled(INTRICATE_SEEDS, nightly=seeds(40, first=300)))
+@pytest.mark.parametrize("seed", scaled(INTRICATE_SEEDS, large=seeds(40, first=300)))
 async def test_no_step_reveals_a_record(exported, site, seed):
     await Builder(site, seed + 1_000_000).build()
     allow_unsigning(exported.directory / "dns.toml")
@@ -269,7 +269,7 @@ async def test_no_step_reveals_a_record(exported, site, seed):
     assert_same({line for line in differences if not any(text in line for text in exempt)}, set())
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=20, first=400))
+@pytest.mark.parametrize("seed", seeds(2, large=20, first=400))
 async def test_moving_clients_reveals_nothing_of_unnamed_zones(site, tmp_path, seed):
     await Builder(site, seed).build()
     await settle(site)

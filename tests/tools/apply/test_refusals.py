@@ -92,7 +92,7 @@ async def test_a_refusal_is_found_first(site: Site, toml: str, added: str, files
 
 
 @pytest.mark.parametrize(
-    ("seed", "repairs"), [(506, False), (545, False), *((seed, True) for seed in seeds(1, nightly=20))]
+    ("seed", "repairs"), [(506, False), (545, False), *((seed, True) for seed in seeds(1, large=20))]
 )
 async def test_the_plan_agrees_with_the_run(site: Site, monkeypatch: Any, seed: int, repairs: bool) -> None:
     """Two seeds keep obsolete delegations, which the leader has yet to repair."""

@@ -91,7 +91,7 @@ def check(seed: int) -> bool:
 
 
 def test_a_resumed_run_is_never_refused() -> None:
-    accepted = list(map(check, seeds(100, nightly=3_000)))
+    accepted = list(map(check, seeds(100, large=3_000)))
     assert len(accepted) / 2 < sum(accepted) < len(accepted)
 
 

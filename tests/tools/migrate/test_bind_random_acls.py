@@ -22,7 +22,7 @@ from tests.support.tiers import scaled, seeds
 pytestmark = [pytest.mark.slow, needs("named")]
 
 KEYS = ("a.", "b.")
-ZONES = [f"z{number}.test." for number in range(scaled(8, nightly=16))]
+ZONES = [f"z{number}.test." for number in range(scaled(8, large=16))]
 CLIENTS = ("127.0.0.1", "127.1.0.4", "127.1.0.5", "127.1.0.6", "127.1.0.200", "127.1.9.1", "127.2.0.1")
 NETWORKS = ("127.1.0.5", "127.1.0.6", "127.1.0.4/31", "127.1.0.0/24", "127.1.0.0/16", "0.0.0.0/0", "::/0")
 """There are few, so that lists often repeat one."""
@@ -84,7 +84,7 @@ def is_reported_as_refused(report: dict, request: Request) -> bool:
 
 
 @pytest.mark.parametrize("layout", ["plain", "blackhole", "views"])
-@pytest.mark.parametrize("seed", seeds(1, nightly=20))
+@pytest.mark.parametrize("seed", seeds(1, large=20))
 def test_access_is_never_wider(tmp_path, seed, layout):
     port = free_port()
     options = f'directory "{tmp_path}"; pid-file none; recursion no; {loopback_options(port)}'

@@ -1,6 +1,6 @@
 """After `aspen migrate bind`, every client gets the same answers from Aspen as from BIND with its views.
 
-In the nightly tier, every client sends every query, and `-s` shows the counts.
+With `--large`, every client sends every query, and `-s` shows the counts.
 """
 
 import asyncio
@@ -104,7 +104,7 @@ def is_serving(port: int, zone: str, client: str = "127.0.0.1") -> bool:
     return False
 
 
-@pytest.fixture(scope="module", params=scaled([1], nightly=[1, 2, 3]))
+@pytest.fixture(scope="module", params=scaled([1], large=[1, 2, 3]))
 def migrated(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("bind")
     dnskey = bind_views.write_server(folder, seed=request.param)
@@ -113,7 +113,7 @@ def migrated(request, tmp_path_factory):
         host.ip(*(f"addr add {client} dev lo" for client in CLIENTS))
         stack.enter_context(BindPeer(folder, host=host).start_verbatim())
         with inside(host):
-            settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, nightly=1)}
+            settings = {"host": "::", "dns_port": DNS_PORT, "workers": scaled(0, large=1)}
             thread = stack.enter_context(node_in_thread(folder / "node", dns=settings))
             site = Site(host, folder, admin_url(thread.node), dnskey, {})
             site.report = site.migrate()
@@ -162,7 +162,7 @@ def compare(cases) -> None:
 
 def sample(items, count: int) -> list:
     items = list(items)
-    return scaled(random.Random(45).sample(items, count), nightly=items)
+    return scaled(random.Random(45).sample(items, count), large=items)
 
 
 def test_each_client_gets_its_view(site):
@@ -270,7 +270,7 @@ def test_shared_zone_has_no_variants(site):
 
 
 def test_second_run_changes_nothing(site):
-    selection = scaled(("--zone", UNSIGNED), nightly=())
+    selection = scaled(("--zone", UNSIGNED), large=())
     printed = site.aspen(
         "migrate", "bind", site.folder / "named.conf", *selection, code=0 if selection else 1
     ).stdout

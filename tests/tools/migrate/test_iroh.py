@@ -258,7 +258,7 @@ def test_store_that_keeps_changing_is_not_trusted(old, empty_node, monkeypatch):
 def test_damage_never_hides_a_row():
     random = Random(seeded(1))
     used_pages = [start for start in range(0, len(STORE), PAGE_BYTES) if STORE[start]]
-    for _ in range(scaled(500, nightly=20_000)):
+    for _ in range(scaled(500, large=20_000)):
         damaged = bytearray(STORE)
         damaged[random.choice(used_pages) + random.randrange(random.choice([8, 256]))] = random.randrange(256)
         with suppress(InputError):

@@ -1,6 +1,6 @@
 """Moves real BIND and PowerDNS servers into three nodes, while a validating Unbound and NSD keep asking.
 
-Pass `-s` to see the reports and the number of queries. In the nightly tier, BIND has 22,000 more records, and
+Pass `-s` to see the reports and the number of queries. With `--large`, BIND has 22,000 more records, and
 the access to all of its zones is probed with all keys.
 """
 
@@ -37,7 +37,7 @@ from tests.support.waiting import wait_until
 from tests.tools.migrate.query_load import QueryLoad
 
 PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knotd")
-HOSTS = scaled(20, nightly=20_000)
+HOSTS = scaled(20, large=20_000)
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.root,
@@ -135,8 +135,8 @@ BIND_AT_NSD = ("plain.test", "sub.plain.test", "dynamic.test", "inline.test", "s
 BIND_DYNAMIC = ("dynamic.test", "closed.test", "split.test")
 BIND_PUBLIC = (*BIND_AT_NSD, "closed.test", "sealed.test", "copy.test")
 BIND_ZONES = (*BIND_PUBLIC, "private.test")
-BIND_PROBED = scaled(("closed.test", "split.test", "private.test"), nightly=BIND_ZONES)
-BIND_PROBED_KEYS = scaled(("dhcp", "acme"), nightly=BIND_KEYS)
+BIND_PROBED = scaled(("closed.test", "split.test", "private.test"), large=BIND_ZONES)
+BIND_PROBED_KEYS = scaled(("dhcp", "acme"), large=BIND_KEYS)
 
 
 def bind_command(migration: MigrationLab) -> tuple[str, ...]:

@@ -70,7 +70,7 @@ def test_first_match_decides(elements, allowed, denied):
 
 def test_random_lists_keep_their_meaning_and_never_grow():
     rng = random.Random(seeded(5))
-    for _ in range(scaled(60, nightly=2_000)):
+    for _ in range(scaled(60, large=2_000)):
         networks = [
             ip_network((f"10.0.0.{rng.randrange(32)}", rng.randint(27, 32)), strict=False) for _ in range(6)
         ]

@@ -73,7 +73,7 @@ def test_fuzzed_headers():
     """The parser never waits beyond the limit, and further data never changes its decision."""
     rng = random.Random(seeded(45))
     kinds = set()
-    for _ in range(scaled(10_000, nightly=500_000)):
+    for _ in range(scaled(10_000, large=500_000)):
         data = mutated(rng)
         result = outcome(data)
         kinds.add(type(result))

@@ -1,6 +1,6 @@
 """A signed zone follows names at a hosting provider, with real NSD, Unbound and a validating Knot secondary.
 
-The nodes run with shortened waiting times. In the nightly tier, the target changes 20 times and there are
+The nodes run with shortened waiting times. With `--large`, the target changes 20 times and there are
 1,000 aliases. Pass `-s` to see how long the changes took.
 """
 
@@ -21,7 +21,7 @@ from tests.zones.aliases.hosting import HOSTING, RESOLVER, HostingLab
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 LIMITS = {
-    "ALIAS_CHECK_MS": scaled(250, nightly=1_000),
+    "ALIAS_CHECK_MS": scaled(250, large=1_000),
     "ALIAS_LOOKUP_MIN_MS": 500,
     "ALIAS_LOOKUP_MAX_MS": 1_000,
     "ALIAS_EXTERNAL_GRACE_MIN_MS": 2_000,
@@ -91,7 +91,7 @@ def test_documented_alias_follows_a_name_in_the_zone(request, hosting):
 
 def test_changes_reach_the_secondary_across_an_election(hosting):
     name = follow(hosting, "moving")
-    count = scaled(2, nightly=20)
+    count = scaled(2, large=20)
     log_start = len(hosting.knot_log())
     delays_s = []
     with Observer(hosting, name) as seen:
@@ -173,7 +173,7 @@ def test_second_octodns_run_changes_nothing(hosting):
 
 def test_service_alias_follows_while_lookups_hang(hosting):
     leader = hosting.leader()
-    aliases = "".join(f"n{number} ALIAS n{number}.{HOSTING}\n" for number in range(scaled(40, nightly=990)))
+    aliases = "".join(f"n{number} ALIAS n{number}.{HOSTING}\n" for number in range(scaled(40, large=990)))
     path = hosting.client.folder / "many.zone"
     path.write_text(f"@ 60 SOA ns1.{ZONE}. admin 1 60 60 600 3\n@ 60 NS ns1.{ZONE}.\n{aliases}")
     name = f"app.{ZONE}"
@@ -182,7 +182,7 @@ def test_service_alias_follows_while_lookups_hang(hosting):
     try:
         hosting.aspen("zone", "import", "many.example", str(path))
         delays_s = []
-        for number in range(scaled(2, nightly=20)):
+        for number in range(scaled(2, large=20)):
             address = f"203.0.113.{number}"
             instance = json.dumps({"addresses": [address], "port": 80})
             assert leader.request("PUT", "/v1/services/web/one?ttl_ms=600000", instance).status == 200

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.source
 
 RESOLVER = "192.0.2.53"
 SIGNATURE = "DS 13 2 60 20400101000000 20200101000000 1 com. AAAA"
-ZONES = scaled(3, nightly=300)
+ZONES = scaled(3, large=300)
 
 
 class Network:

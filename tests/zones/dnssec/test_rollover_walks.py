@@ -178,8 +178,8 @@ class Walk:
             notified[0].is_cut_off = not notified[0].is_cut_off
 
 
-WALKS = [(seed, ("nsec",)) for seed in (*seeds(2, nightly=6), 2062, 3016)]
-WALKS += [(seed, ("nsec3", "nsec")) for seed in seeds(2, nightly=6)]
+WALKS = [(seed, ("nsec",)) for seed in (*seeds(2, large=6), 2062, 3016)]
+WALKS += [(seed, ("nsec3", "nsec")) for seed in seeds(2, large=6)]
 """A seed, and the kinds of denial chain that the operator chooses in turn."""
 
 

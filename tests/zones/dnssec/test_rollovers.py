@@ -29,7 +29,7 @@ from tests.support.dns.rollover_model import (
 )
 from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import DAY_S, FILE_HEAD, HOUR_S, SPREAD_S, ZONE, ds_for, refused
-from tests.support.tiers import scaled, seeds
+from tests.support.tiers import matrix, seeds
 
 pytestmark = [pytest.mark.thorough, pytest.mark.both_loops]
 
@@ -43,7 +43,7 @@ async def create_local_parent(leader: RolloverWorld) -> None:
     await leader.create(*HOSTS)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=3, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=3, first=1))
 async def test_sign_roll_over_and_unsign(seed, leader):
     assert await leader.trusted(seed=seed) == {Stage.SETTLE, Stage.JOIN}
     before = await leader.status()
@@ -61,7 +61,7 @@ async def test_sign_roll_over_and_unsign(seed, leader):
     assert await leader.live(lambda: not leader.is_signed(), seed) == {Stage.LEAVE, Stage.PUBLISH}
 
 
-@pytest.mark.parametrize("kind", scaled(["KSK and ZSK", "13 to 15"], nightly=list(ROLLOVERS)))
+@pytest.mark.parametrize("kind", matrix(ROLLOVERS, in_ci=["KSK and ZSK", "13 to 15"]))
 @pytest.mark.parametrize("switches", [(), ("nsec", "nsec3")], ids=["", "switching at each stage"])
 async def test_rollover_with_nsec3(kind, switches, leader):
     before, change, expected = ROLLOVERS[kind]
@@ -241,7 +241,7 @@ async def test_unsigning_can_be_cancelled(leader):
     assert leader.published(CDS) == ds
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=3, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=3, first=1))
 async def test_local_parent_is_updated_automatically(seed, leader):
     """The leader changes the DS in the parent zone without any operator action."""
 

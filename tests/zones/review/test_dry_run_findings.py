@@ -33,11 +33,11 @@ def random_change(rng: random.Random) -> dict:
     return op("delete", name) if rrtype is None else op("set", name, rrtype, data[rrtype])
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=10))
+@pytest.mark.parametrize("seed", seeds(1, large=10))
 async def test_dry_run_foresees_the_zone_check(zone_node, seed):
     rng = random.Random(seed)
     before = []
-    for _ in range(scaled(80, nightly=300)):
+    for _ in range(scaled(80, large=300)):
         change = random_change(rng)
         dry_run = await zone_node.send("POST", f"{DRY_RUN}/records?check=false", {"changes": [change]})
         if dry_run.status != 200:

@@ -53,7 +53,7 @@ def keyed_node(single):
 
 
 @pytest.mark.parametrize(
-    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, nightly=20_000)), (Nsd, 2_000)]
+    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, large=20_000)), (Nsd, 2_000)]
 )
 def test_large_zone_is_imported_by_transfer(server_class, hosts, keyed_node, tmp_path):
     def import_from(address: str) -> Answer:

@@ -149,7 +149,7 @@ async def test_change_signs_only_affected_and_due_records(member):
         assert [rrtype for _, rrtype in fresh].count(A) == renewed
 
 
-@pytest.mark.parametrize("seed", seeds(2, nightly=8))
+@pytest.mark.parametrize("seed", seeds(2, large=8))
 @each_denial
 async def test_incremental_signing_matches_full_signing(seed, member, denial):
     member.denial = denial
@@ -166,7 +166,7 @@ async def test_incremental_signing_matches_full_signing(seed, member, denial):
     member.check()
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=4))
+@pytest.mark.parametrize("seed", seeds(1, large=4))
 @each_denial
 async def test_random_changes_give_a_valid_zone_and_exact_diffs(seed, member, denial):
     member.denial = denial

@@ -54,7 +54,7 @@ def check_views(model):
 
 
 @pytest.mark.parametrize("denial", [None, "nsec", "nsec3"])
-@pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=30, first=1))
 async def test_views_match_the_model(model, seed, denial):
     rng = random.Random(seed)
     model.denial = denial
@@ -69,7 +69,7 @@ async def test_views_match_the_model(model, seed, denial):
     assert all(secondary.incremental_transfers for secondary in secondaries)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=30, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=30, first=1))
 async def test_edit_changes_only_its_rrset_in_its_view(model, seed):
     rng = random.Random(seed)
     for _ in range(100):
@@ -99,7 +99,7 @@ async def test_edit_changes_only_its_rrset_in_its_view(model, seed):
 
 
 @pytest.mark.parametrize("is_staged", [False, True])
-@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=15, first=1))
 async def test_exports_can_be_imported_as_another_variant(signed, seed, is_staged, monkeypatch):
     rng = random.Random(seed)
     for _ in range(30):
@@ -116,7 +116,7 @@ async def test_exports_can_be_imported_as_another_variant(signed, seed, is_stage
     assert not signed.imports()
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=15, first=1))
 async def test_undo_restores_what_the_variant_stored(signed, seed):
     rng = random.Random(seed)
     for _ in range(30):
@@ -129,7 +129,7 @@ async def test_undo_restores_what_the_variant_stored(signed, seed):
             check_views(signed)
 
 
-@pytest.mark.parametrize("seed", seeds(1, nightly=15, first=1))
+@pytest.mark.parametrize("seed", seeds(1, large=15, first=1))
 async def test_knot_and_bind_accept_views_after_random_changes(signed, seed):
     rng = random.Random(seed)
     for _ in range(3):
@@ -169,7 +169,7 @@ def interfere_with_uploads(model, interfere):
     model.propose = interfere_and_propose
 
 
-@pytest.mark.parametrize("seed", seeds(3, nightly=40, first=1))
+@pytest.mark.parametrize("seed", seeds(3, large=40, first=1))
 async def test_uploaded_variants_catch_up_with_changes_during_signing(model, seed, monkeypatch):
     set_limit(monkeypatch, "VARIANT_EARLY_STAGE_NAMES", 0)
     rng = random.Random(seed)

@@ -8,7 +8,7 @@ import pytest
 
 import aspen
 from tests.support.programs import needs
-from tests.support.tiers import scaled
+from tests.support.tiers import matrix, scaled
 from tests.zones.variants.view_isolation import campaign
 
 pytestmark = [pytest.mark.slow, needs("nginx")]
@@ -51,16 +51,16 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize(("workers", "queries"), scaled([(1, 400)], nightly=[(2, 10_000), (0, 2_000)]))
-def test_no_answer_comes_from_the_wrong_view(tmp_path, workers, queries):
+@pytest.mark.parametrize("workers", matrix([0, 1, 2], in_ci=[1]))
+def test_no_answer_comes_from_the_wrong_view(tmp_path, workers):
     with campaign(tmp_path, workers=workers) as clients:
-        report = clients.run(queries)
+        report = clients.run(scaled(400, large=5_000))
     print(report)
     assert report.wrong == []
 
 
 def test_views_stay_apart_while_nodes_fail_and_return(tmp_path):
-    queries = scaled(600, nightly=2_000)
+    queries = scaled(600, large=2_000)
     with campaign(tmp_path, size=3) as clients:
         cluster = clients.cluster
         reports = [clients.run(queries)]

@@ -16,7 +16,7 @@ from tests.support.state.zone_helpers import (
     op,
     update_catalog,
 )
-from tests.support.tiers import scaled
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ CHANGES = (
 
 @pytest.mark.parametrize(
     ("kind", "signed"),
-    scaled([(ValidatingKnot, True)], nightly=[(ValidatingKnot, True), (Knot, False), (Bind, True)]),
+    matrix([(ValidatingKnot, True), (Knot, False), (Bind, True)], in_ci=[(ValidatingKnot, True)]),
 )
 async def test_secondaries_follow_their_views(tmp_path, kind, signed):
     async def assert_in_sync():
