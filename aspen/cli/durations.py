@@ -20,8 +20,7 @@ def duration(
 
     def parse(text: str) -> float:
         try:
-            # Older versions of typer also pass the default, as a number.
-            value = parse_duration(str(text), unit, whole=whole)
+            value = parse_duration(text, unit, whole=whole)
         except ValueError as error:
             raise typer.BadParameter(str(error)) from None
         if value < minimum:

@@ -318,6 +318,4 @@ def _convert_errors() -> Iterator[None]:
 
 def _is_connection_error(error: Exception) -> bool:
     """Return True if a connection has failed, unless that was because of TLS, which won't pass."""
-    # Older versions of the library turn a refused connection or a failed lookup into a `ValueError`.
-    original = error.__context__ if isinstance(error, ValueError) else error
-    return isinstance(original, _CONNECTION_ERRORS) and not isinstance(original, requests.exceptions.SSLError)
+    return isinstance(error, _CONNECTION_ERRORS) and not isinstance(error, requests.exceptions.SSLError)
