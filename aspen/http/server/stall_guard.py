@@ -30,8 +30,8 @@ def asks_for_end(call: Call) -> bool:
 def resumes_after_stall(call: Call) -> bool:
     """Return True if the client of a watch expects a stalled node to end the stream regularly.
 
-    Browsers reconnect by themselves. The `NodeClient` of 0.4.0 resumes only after a regular end, and can be
-    recognized only by the user agent of aiohttp.
+    Browsers reconnect by themselves. The `NodeClient` of 0.6.0 resumes only after a regular end, but doesn't
+    ask for one, so it can be recognized only by the user agent of aiohttp.
     """
     agent = call.request.headers.get("User-Agent", "")
     return asks_for_end(call) or agent.startswith("Mozilla/") or " aiohttp/" in agent
