@@ -64,8 +64,8 @@ class ZoneSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     views: tuple[str, ...] = ()
     """The views in which the zone exists. If the list is empty, it exists for everyone."""
     include_generated: bool | msgspec.UnsetType = msgspec.UNSET
-    """Can only be true, and makes members with release 0.5.0 or older apply an origin's restrictions to its
-    generated names. Later releases always do."""
+    """Can only be true, because an origin's restrictions always cover its generated names. Stored zones and
+    log entries may contain it."""
 
     def exists_in(self, views: tuple[str, ...]) -> bool:
         """Return True if the zone exists for a client that is in these views."""

@@ -123,7 +123,7 @@ def test_failover_goes_on_when_the_origin_is_restricted(check, servers, restrict
 
 def test_hiding_services_names_the_aliases_that_must_be_set_again(check):
     sh(f"record set {NAME} ALIAS web.service.aspen.test.")  # The service isn't checked yet.
-    hide = "zone create aspen.test --ns ns1.example.net. --query-acl 10.0.0.0/8 --include-generated"
+    hide = "zone create aspen.test --ns ns1.example.net. --query-acl 10.0.0.0/8"
     sh(f"{hide} --dry-run", says=f"{NAME}. gets no addresses")
     (command,) = re.findall("`aspen (record .*?)`", sh(hide).stderr)
     sh(command)

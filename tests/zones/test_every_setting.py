@@ -61,7 +61,7 @@ def dashboard_settings() -> set[str]:
 
 @pytest.mark.usefixtures("empty_folder_and_environment")
 def test_each_setting_is_handled_or_expressly_left_out(tmp_path, monkeypatch):
-    fields = set(ZoneSettings.__struct_fields__) - {"include_generated"}  # Only earlier releases read it.
+    fields = set(ZoneSettings.__struct_fields__) - {"include_generated"}  # It can only be true.
     with node_in_thread(tmp_path / "node") as running:
         monkeypatch.setenv("ASPEN_ADDR", url_of(running.node))
         aspen("view", "set", "office", "--network", "192.0.2.0/24")

@@ -46,9 +46,6 @@ class ZoneSettings(Options):
             Networks,
             option("NET", "Networks allowed to query the zone; !NET excludes one. By default, all are."),
         ] = None,
-        include_generated: Annotated[
-            bool | None, option("--include-generated/--no-include-generated", hidden=True)
-        ] = None,
         transfer_acl: Annotated[
             Networks,
             option("NET", "Networks allowed to transfer the zone; NET#KEY also requires that TSIG key."),
@@ -92,7 +89,6 @@ class ZoneSettings(Options):
             "rotate_addresses": rotate_addresses,
             "views": view,
             "query_acl": query_acl,
-            "include_generated": include_generated,
             "transfer_acl": transfer_acl,
             "transfer_keys": transfer_key,
             "update_acl": update_acl,

@@ -12,7 +12,7 @@ from aspen.dns.wire.name import name_from_text
 from aspen.dns.zones.variant_name import ZoneName, split_view
 from aspen.dns.zones.views import ViewDefinition
 from aspen.errors import ClientError, ClientOutcomeUnknown, ZoneError
-from aspen.tools.apply.cluster import Cluster, open_directory
+from aspen.tools.apply.cluster import Cluster
 from aspen.tools.apply.core.description import Description, Layer, Progress, Step, TsigKey, layer_name
 from aspen.tools.apply.core.dormant_aliases import DormantAliases
 from aspen.tools.apply.core.hidden_records import HiddenRecords
@@ -149,7 +149,7 @@ def _read(files: Directory, progress: Progress) -> Directory:
 
 
 async def _plan(client: NodeClient, directory: Path, options: _Options, progress: Progress) -> _Plan:
-    files = _read(await open_directory(client, directory), progress)
+    files = _read(Directory(directory), progress)
     cluster = await Cluster.connect(client)
     current = await cluster.describe(files.description, progress, everything=options.prune)
     secrets = Secrets(files, options.environment)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,7 +22,6 @@ from aspen.operations.admin import OWN_TOKEN
 from aspen.operations.source import APPLY_CONTEXT, SOURCE, ApplyContext, ZoneSource
 from aspen.operations.token_types import TokenInfo
 from aspen.tools.apply.core.description import Description, Layer, Progress, Zone, ZoneConfig, layer_name
-from aspen.tools.apply.directory import Directory
 from aspen.tools.apply.kinds import KINDS
 
 if TYPE_CHECKING:
@@ -125,21 +123,6 @@ class Cluster:
     async def source(self, name: str, *, records: bool = True) -> ZoneSource:
         chunks = self.client.parts(build_path(SOURCE, name), build_query(SOURCE, records=records))
         return msgspec.json.decode(b"".join([chunk async for chunk in chunks]), type=ZoneSource)
-
-
-async def open_directory(client: NodeClient, path: Path, *, may_be_missing: bool = False) -> Directory:
-    """Up to 0.4.0, a table such as `[zones."192.0.2.0/24"]` created a zone of that name, which it keeps."""
-    files = Directory(path, may_be_missing=may_be_missing)
-    existing = []
-    for name in files.converted:
-        try:
-            await NodeZones(client).show(name)
-        except ClientError as error:
-            if not isinstance(error, ClientNotFound) and error.code != "no_right":
-                raise
-        else:
-            existing.append(name)
-    return Directory(path, literal=existing) if existing else files
 
 
 def to_layer(source: ZoneSource) -> Layer:

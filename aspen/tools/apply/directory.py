@@ -105,11 +105,8 @@ class _Invalid(Exception):
 class Directory:
     """Creating one reads the TOML file. It raises `ConfigError` only if that can't be parsed at all."""
 
-    def __init__(self, path: Path, *, may_be_missing: bool = False, literal: Collection[str] = ()) -> None:
+    def __init__(self, path: Path, *, may_be_missing: bool = False) -> None:
         self.path = path
-        self.converted: list[str] = []
-        """The literal names of the zones that got another. Those that are in `literal` aren't converted."""
-        self._literal = literal
         self.description = Description(objects={kind: {} for kind in KINDS})
         self.options: dict[str, ZoneOptions] = {}
         self.secret_places: dict[tuple[Kind, str], SecretPlace] = {}
@@ -225,38 +222,22 @@ class Directory:
         if (first := self._tables.setdefault((kind, name), path)) != path:
             raise InputError(f"{name} is already defined on line {self._lines[first]}")
 
-    def _read_domain(self, path: KeyPath, text: str) -> str:
-        """Read a name as the command line does, where a network stands for its reverse zone."""
+    def _read_forward_name(self, path: KeyPath) -> str:
+        suffix, view = split_view(path[-1])
         try:
-            return lenient.zone_name(text, _ignore_note)
-        except InputError as error:  # Earlier exports omit the final dot that an unusual name needs.
+            suffix = _read_domain(suffix)
+        except InputError as error:
+            if not view:
+                raise
+            # Before a view, an export has no place for the final dot that marks an unusual name as literal.
             self.warnings.append(f"{self._place(path)}: the name is taken literally, although {error}")
-            return text
-
-    def _read_apex(self, path: KeyPath) -> bytes:
-        apex = apex_from_text(self._read_domain(path, path[-1]))
-        try:
-            literal = apex_from_text(path[-1])
-        except AspenError:
-            return apex
-        if literal == apex:
-            return apex
-        if name_to_text(literal) in self._literal:
-            reason = f"the cluster has such a zone, although clients ask for {name_to_text(apex)}"
-            self.warnings.append(f"{self._place(path)}: the name is taken literally because {reason}")
-            return literal
-        self.converted.append(name_to_text(literal))
-        return apex
+        return layer_name(suffix, view) if view else suffix
 
     def _read_object(self, kind: Kind, path: KeyPath, table: Mapping[str, Any]) -> None:
         handler = KINDS[kind]
         others = [SecretPlace] if isinstance(handler, KindWithSecret) else []
         value, *places = self._convert(path, table, type(handler.example), *others)
-        name = path[-1]
-        if kind == "forward":
-            suffix, view = split_view(name)
-            suffix = self._read_domain(path, suffix)
-            name = layer_name(suffix, view) if view else suffix
+        name = self._read_forward_name(path) if kind == "forward" else path[-1]
         name, value = self._validate(path, value, partial(handler.normalize, name), handler.example)
         self._claim(kind, name, path)
         for place in places:
@@ -268,7 +249,7 @@ class Directory:
         self.description.objects[kind][name] = value
 
     def _read_zone(self, path: KeyPath, table: Mapping[str, Any]) -> None:
-        apex = self._read_apex(path)
+        apex = apex_from_text(_read_domain(path[-1]))
         name = name_to_text(apex)
         config, options = self._convert(path, table, ZoneConfig, ZoneOptions)
         self._claim("zone", name, path)
@@ -330,6 +311,11 @@ class Directory:
         self.warnings += [f"{file.place(each.line)}: {each.reason}" for each in parsed.warnings]
         if not mistakes:
             zone.layers[view] = Layer(parsed.rrsets)
+
+
+def _read_domain(text: str) -> str:
+    """Read a name as the command line does, where a network stands for its reverse zone."""
+    return lenient.zone_name(text, _ignore_note)
 
 
 def _ignore_note(_text: str) -> None:
@@ -403,9 +389,7 @@ def _unknown(key: str, known: Collection[str], hint: str = "") -> str:
 
 
 def _normalize_config(config: ZoneConfig) -> ZoneConfig:
-    settings = validate_zone_settings(
-        ZoneSettings(**config.settings, include_generated=config.include_generated)
-    )
+    settings = validate_zone_settings(ZoneSettings(**config.settings))
     validate_zone_command(ZoneConfigure(ROOT, settings))
     if config.primaries:
         check_primaries(config.primaries)
@@ -418,7 +402,7 @@ def _normalize_config(config: ZoneConfig) -> ZoneConfig:
             raise InputError("only a catalog with primaries has members")
     if config.presigned and (config.primaries or config.catalog):
         raise InputError("presigned applies only to an ordinary primary zone")
-    return replace(config, **asdict(settings) | {"include_generated": msgspec.UNSET})
+    return replace(config, **asdict(settings))
 
 
 def _normalize_options(apex: bytes, config: ZoneConfig, options: ZoneOptions) -> ZoneOptions:

@@ -21,7 +21,7 @@ from aspen.dns.zones.source import RRsets
 from aspen.errors import ClientError, InputError
 from aspen.http.permissions import zone_resource
 from aspen.http.server.routing import Caller
-from aspen.tools.apply.cluster import Cluster, open_directory
+from aspen.tools.apply.cluster import Cluster
 from aspen.tools.apply.core import records
 from aspen.tools.apply.core.description import (
     Description,
@@ -69,7 +69,7 @@ async def export(
     directory's TOML file has mistakes.
     """
     progress = progress or (lambda *_: None)
-    previous = await open_directory(client, directory, may_be_missing=True)
+    previous = Directory(directory, may_be_missing=True)
     previous.raise_mistakes()
     previous.read_zone_files(progress)  # A file with mistakes counts as different.
     cluster = await Cluster.connect(client)

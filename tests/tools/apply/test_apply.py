@@ -360,15 +360,11 @@ async def test_an_omitted_key_publishes_nothing(site: Site) -> None:
         assert len(await site.converge()) == 1
 
 
-async def test_include_generated_can_only_be_true_and_changes_nothing(site: Site) -> None:
-    site.write(ZONE + "include_generated = true", a=HEAD)
+async def test_a_stored_include_generated_is_no_difference(site: Site) -> None:
+    site.write(ZONE, a=HEAD)
     await site.converge()
     await site.zones.configure("a.test", {"include_generated": True})
-    site.write(ZONE)
     assert await site.converge() == []
-    site.write(ZONE + "include_generated = false")
-    with pytest.raises(ConfigError, match="always cover its generated names"):
-        await site.apply()
 
 
 def two_views(inside: int, lab: int) -> str:

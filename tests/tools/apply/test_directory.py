@@ -42,6 +42,7 @@ def steps(old: Directory, new: Directory) -> list[str]:
     ("toml", "mistake"),
     [
         (ZONE + "query-acl = []", "3: .* did you mean query_acl"),
+        (ZONE + "include_generated = true", "3: .* unknown key"),
         (ZONE + 'notify = [\n"192.0.2.1",\n]\nquery_acl = ["10.0.0/8"]', "6: .* not a valid IP"),
         (ZONE + 'enabled = "no"', "3: .* expected `bool`"),
         (ZONE + "enabled = no", "3: invalid TOML"),
@@ -113,7 +114,7 @@ def test_a_file_in_another_format_is_named(tmp_path: Path, text: str, name: str)
         ("Bücher.example", "xn--bcher-kva.example."),
         ("bücher.example.", "xn--bcher-kva.example."),
         ("64/26.2.0.192.in-addr.arpa", "64/26.2.0.192.in-addr.arpa."),
-        ("a/b.test", "a/b.test."),
+        ("a/b.test.", "a/b.test."),
     ],
 )
 def test_names_are_read_as_on_the_command_line(tmp_path: Path, key: str, name: str) -> None:
@@ -125,10 +126,10 @@ def test_names_are_read_as_on_the_command_line(tmp_path: Path, key: str, name: s
     assert list(description.of("forward")) == [name, f"{name}.lan"]
 
 
-def test_a_network_with_several_reverse_zones_gets_a_warning(tmp_path: Path) -> None:
-    (warning,) = read(tmp_path, ZONE.replace("a.test", "192.0.2.0/23")).warnings
-    assert "line 1: " in warning
-    assert "taken literally, although 192.0.2.0/23 spans 2 reverse zones" in warning
+@pytest.mark.parametrize("toml", [ZONE, '[forwards."a.test"]\nservers = ["192.0.2.1"]\n'])
+def test_a_network_with_several_reverse_zones_is_refused(tmp_path: Path, toml: str) -> None:
+    with pytest.raises(ConfigError, match=r"line 1: .* 192\.0\.2\.0/23 spans 2 reverse zones"):
+        read(tmp_path, toml.replace("a.test", "192.0.2.0/23"))
 
 
 def test_an_ignore_rule_may_have_an_international_name(tmp_path: Path) -> None:

@@ -148,14 +148,12 @@ async def test_a_revoked_secret_returns_only_with_force(
         await apply(client, tmp_path, environment=second, dry_run=True)
 
 
-@pytest.mark.parametrize("name", ["192.0.2.0/24", "bücher.test"])
-async def test_a_zone_that_has_a_literal_name_keeps_it(client: NodeClient, tmp_path: Path, name: str) -> None:
-    """Up to 0.4.0, a table's name wasn't converted, and an export wrote it without the final dot."""
-    literal = "".join(chr(byte) if byte < 128 else f"\\\\{byte}" for byte in name.encode())
-    write(tmp_path, ZONE.replace("a.test", f"{literal}."))
-    await apply(client, tmp_path)
-    write(tmp_path, ZONE.replace("a.test", name))
-    report = await apply(client, tmp_path, prune=True, strict=True)
-    assert report.steps == []
-    assert any("the name is taken literally" in text for text in report.warnings)
-    assert (await export(client, tmp_path)).written == []
+async def test_an_export_keeps_unusual_names(client: NodeClient, tmp_path: Path) -> None:
+    zones = NodeZones(client)
+    for name in ("192.0.2.0/24.", "192.0.2.0/23.", r"b\195\188cher.test."):
+        await zones.create({"name": name, "nameservers": ["ns.example.net."]})
+    await zones.set_view("lan", networks=["10.0.0.0/8"])
+    for view in ("", "lan"):
+        await zones.set_forward("a/b.test.", ["192.0.2.1"], view=view)
+    await export(client, tmp_path)
+    assert (await apply(client, tmp_path, prune=True)).steps == []

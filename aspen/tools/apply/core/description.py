@@ -59,9 +59,7 @@ class ZoneConfig(ZoneSettings, frozen=True, kw_only=True):
 
     @property
     def settings(self) -> dict[str, Any]:
-        """The settings that a run manages. `include_generated` stays as the cluster has it."""
-        names = ZoneSettings.__struct_fields__
-        return {name: getattr(self, name) for name in names if name != "include_generated"}
+        return {info.name: getattr(self, info.name) for info in fields_of(ZoneSettings)}
 
     @property
     def has_source(self) -> bool:
@@ -161,9 +159,10 @@ def without_ignored(rrsets: RRsets, rules: Sequence[str], listed: Container[RRse
     return {key: rrset for key, rrset in rrsets.items() if key in listed or not is_ignored(rrset, rules)}
 
 
-fields_of: Callable[[type[msgspec.Struct]], Sequence[msgspec.structs.FieldInfo]] = cache(
-    msgspec.structs.fields
-)
+@cache
+def fields_of(struct: type[msgspec.Struct]) -> Sequence[msgspec.structs.FieldInfo]:
+    """Return the fields that a directory manages. `include_generated` stays as the cluster has it."""
+    return [info for info in msgspec.structs.fields(struct) if info.name != "include_generated"]
 
 
 def default_of(info: msgspec.structs.FieldInfo) -> object:
