@@ -6,18 +6,15 @@ A field that is missing from a response takes its default value.
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
 
 # --- response bodies ----------------------------------------------------------------------------
 
 
-class KvEntry(msgspec.Struct, frozen=True, eq=False):
-    """A key with its value and metadata.
-
-    For compatibility, an entry can also be unpacked like a tuple, and compared to one.
-    """
+class KvEntry(msgspec.Struct, frozen=True):
+    """A key with its value and metadata."""
 
     key: bytes
     value: bytes = b""
@@ -29,19 +26,6 @@ class KvEntry(msgspec.Struct, frozen=True, eq=False):
     """The number of times the key has been set since it was created, starting at 1."""
     lease: int = 0
     """The lease that the key is attached to, or 0 for none."""
-
-    def __getitem__(self, index: int) -> Any:
-        return msgspec.structs.astuple(self)[index]
-
-    def __eq__(self, other: object) -> bool:
-        values = msgspec.structs.astuple(other) if isinstance(other, KvEntry) else other
-        return msgspec.structs.astuple(self) == values
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other  # The inherited method would compare identities.
-
-    def __hash__(self) -> int:
-        return hash(msgspec.structs.astuple(self))
 
 
 class KvScan(msgspec.Struct, frozen=True):
