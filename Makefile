@@ -31,8 +31,8 @@ run: $(VENV)/.installed
 	$(BIN)/aspen dev $(if $(findstring -data-dir,$(ARGS)),,--data-dir .aspen-run) $(ARGS)
 
 # Tests download and compile a few clients, whose caches must stay in the checkout too.
-test test-thorough: export XDG_CACHE_HOME := $(CURDIR)/build/cache
-test test-thorough: export npm_config_cache := $(CURDIR)/build/cache/npm
+test: export XDG_CACHE_HOME := $(CURDIR)/build/cache
+test: export npm_config_cache := $(CURDIR)/build/cache/npm
 test: $(VENV)/.installed-test
 	$(BIN)/$(PYTEST) -m "not slow and not thorough" $(ARGS)
 

@@ -4,14 +4,16 @@
     nightly.py search [--seed SEED] [STAGE…]
     nightly.py both [--seed SEED]
 
-The gate has fixed seeds and pinned dependencies, so a failure is a regression. It records each result with a
-digest of the files that the stage depends on, and skips a stage that has passed with the same files. The
-search has a new seed and the newest dependencies, so a failure is a finding.
+The gate runs what CI leaves out, so it requires that `.ci/run` has passed on the same commit. It has fixed
+seeds and pinned dependencies, so a failure is a regression. It records each result with a digest of the files
+that the stage depends on, and skips a stage that has passed with the same files.
+
+The search has a new seed, larger sizes and the newest dependencies, so a failure is a finding.
 
 Every stage runs even if an earlier one has failed. Its output goes to build/nightly/HALF/STAGE.log.
 """
 
-# ruff: noqa: S603 -- every command is defined in this file
+# ruff: noqa: S603, S607 -- every command is defined in this file
 
 from __future__ import annotations
 
@@ -35,6 +37,8 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 LOGS: Final = ROOT / "build/nightly"
+CI_RECORD: Final = "build/ci-passed"
+"""`.ci/run` writes the hash of the commit here when it passes."""
 PASSED: Final = "passed"
 FAILED: Final = "FAILED"
 _OVERRIDES: Final = ("MAKEFLAGS", "ARGS", "INSTALLED", "PYTEST_ADDOPTS", "PYTHON", "SEEDS", "START")
@@ -67,15 +71,22 @@ class Stage:
     """Whether a line that starts with "NOT CHECKED" replaces the exit code as the outcome."""
 
 
-_PRODUCT: Final = ("aspen", "Makefile", "scripts/*.mk", "pyproject.toml", "constraints.txt")
-_WHEEL_SCRIPTS: Final = ("scripts/compiled_modules.py", "scripts/install-wheel.sh")
-_HARNESS: Final = ("tests/conftest.py", "tests/support")
-_SIMULATOR: Final = (*_PRODUCT, "tests/sim", "tests/support/sim")
-_RAFT_TESTS: Final = ("tests/conftest.py", "tests/raft", "tests/support/raft")
-_ZONE_WALK_HELPERS: Final = ("tests/zones/conftest.py", "tests/zones/twins", "tests/zones/zone_model")
+_PRODUCT: Final = ("aspen", "pyproject.toml", "constraints.txt")
+_WHEEL: Final = (*_PRODUCT, "scripts/compiled_modules.py", "scripts/install-wheel.sh")
+_HARNESS: Final = (
+    *("Makefile", "scripts/setup.mk", "scripts/tests.mk"),
+    *("tests/**/conftest.py", "tests/conftest.py", "tests/skips.*", "tests/support"),
+)
+_MANUAL: Final = ("README.md", "docs/*.md", "deploy", "examples")
+"""Tests run the commands of these pages, and the files that the commands name."""
+_SIMULATOR: Final = (
+    *("aspen/raft/core", "aspen/raft/shell/log_files.py", "aspen/base/limits/raft.py", "aspen/errors.py"),
+    *("tests/sim", "tests/support/sim"),
+)
+_RAFT_TESTS: Final = ("aspen/raft/shell/storage.py", "tests/raft", ":!tests/raft/shell", "tests/support/raft")
 _CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md")
-# Tests run the manual's commands, the examples, the scripts and the benchmarks.
-_ALL_BUT_TESTS: Final = (".", ":!CHANGELOG.md", ":!tests/costs.txt", ":!tests/findings.txt", ":!*/test_*.py")
+_CODE_BLOCK: Final = re.compile(rb"^ *<!--.*?-->$|^ *```.*?^ *```$", re.MULTILINE | re.DOTALL)
+"""A block of a page, or the comment that names its test."""
 
 _RELEASE_TESTS: Final = (
     "tests/packaging/test_deb_setup.py",
@@ -87,61 +98,51 @@ _RELEASE_TESTS: Final = (
 )
 """These tests need the files that `make release` builds."""
 _WITHOUT_OWN_STAGES: Final = " ".join(f"--deselect {tests}" for tests in _RELEASE_TESTS)
-_ZONE_WALKS: Final = (
-    "tests/zones/test_zone_model.py::test_zones_behave_like_the_model",
-    "tests/zones/test_twins.py::test_outsider_cannot_tell_the_twins_apart",
-)
-"""With their nightly sizes, these two tests take so long that they need the wheel and all CPUs."""
-_WITHOUT_ZONE_WALKS: Final = " ".join(f"--deselect {test}" for test in _ZONE_WALKS)
 _COVERAGE: Final = "--cov=aspen --cov-report=term:skip-covered --cov-report=html:build/nightly/coverage"
 
 GATE: Final = (
     Stage("mutations", "make mutants", _SIMULATOR + _RAFT_TESTS, lane=Lane.IDLE),
     Stage("simulator", "make sim START=51", _SIMULATOR, lane=Lane.IDLE),  # CI runs the first 50 seeds
     Stage(
-        "zone-walks",
-        'make test-installed ARGS="--strict-skips --dist load --numprocesses $(nproc) {tests}"',
-        (*_PRODUCT, *_HARNESS, *_ZONE_WALK_HELPERS, *_WHEEL_SCRIPTS),
-        f"--nightly {' '.join(_ZONE_WALKS)}",
+        "wheel-tests",
+        'scripts/nightly-programs.sh && make test-installed ARGS="--strict-skips {tests}"',
+        (*_WHEEL, *_HARNESS, *_MANUAL, "bench", "scripts/nightly-programs.sh"),
+        f"--nightly -m 'nightly and not source' {_WITHOUT_OWN_STAGES}",
     ),
     Stage(
         "source-tests",
-        f'make test ARGS="--strict-skips {_COVERAGE} {{tests}}"',
-        _ALL_BUT_TESTS,
-        f"--nightly -m 'source or not (slow or nightly)' {_WITHOUT_ZONE_WALKS}",
+        'make test ARGS="--strict-skips {tests}"',
+        (*_PRODUCT, *_HARNESS, "docs/contributing.md"),
+        "--nightly -m '(nightly and source) or (both_loops and (thorough or nightly) and not slow)'",
     ),
     Stage(
-        "wheel-tests",
-        'scripts/nightly-programs.sh && make test-installed ARGS="--strict-skips {tests}"',
-        _ALL_BUT_TESTS,
-        f"--nightly -m '(slow or nightly) and not source' {_WITHOUT_OWN_STAGES}",
+        "findings",
+        "bash -ex tests/findings.txt",
+        (*_WHEEL, *_HARNESS, "tests/findings.txt"),
+        " ".join(sorted(set(re.findall(r"tests/\S+\.py", (ROOT / "tests/findings.txt").read_text())))),
     ),
-    Stage(
-        "unprivileged",
-        'make test-unprivileged ARGS="--strict-skips {tests}"',
-        _ALL_BUT_TESTS,
-        "-m 'slow and not root and not source'",
-    ),
-    Stage("findings", "bash -ex tests/findings.txt", (*_PRODUCT, "tests")),
     Stage(
         "release",
         "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper patchelf && "
         "scripts/iroh-endpoint.sh && "
         'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
-        (".",),  # The source archive contains every file.
+        (*_WHEEL, *_HARNESS, *_MANUAL, ".dockerignore", "scripts/release.*", "scripts/manual_page.py"),
         f"--nightly {' '.join(_RELEASE_TESTS)}",
     ),
     Stage(
         "containers",
         "make test-containers",
-        (*_PRODUCT, *_HARNESS, *_CONTAINER_GUIDES, ".dockerignore", "deploy", "scripts", "tests/containers"),
+        (
+            *(*_WHEEL, *_HARNESS, *_CONTAINER_GUIDES, "tests/containers", "scripts/container-programs.sh"),
+            *(".dockerignore", "deploy/docker", "deploy/helm", "deploy/kubernetes"),
+        ),
     ),
 )
 
 
 def search(seed: int) -> tuple[Stage, ...]:
     def tests(name: str, target: str, selection: str) -> Stage:
-        options = f"--nightly --seed {seed}"
+        options = f"--nightly --large --seed {seed}"
         command = f'scripts/nightly-programs.sh && make {target} ARGS="{options} --strict-skips {selection}"'
         return Stage(name, command, repeat_test=f"make {target} ARGS=\"{options} -m '' {{test}}\"")
 
@@ -151,6 +152,7 @@ def search(seed: int) -> tuple[Stage, ...]:
         Stage("lost-disks", f'make lost-disks ARGS="--seed {seed}"', lane=Lane.WAITING),
         Stage("simulator", f"make sim START={seed}", lane=Lane.IDLE),
         Stage("audit", "make audit", may_be_unchecked=True),
+        Stage("coverage", f"make test ARGS=\"--strict-skips -m 'not slow' {_COVERAGE}\""),
         tests("source-tests", "test", "-m source"),
         tests("wheel-tests", "test-installed", f"-m 'not source' {_WITHOUT_OWN_STAGES}"),
     )
@@ -205,14 +207,37 @@ def run_in_lanes(stages: Sequence[Stage], run: Callable[[Stage], None]) -> None:
 # --- the gate ---------------------------------------------------------------------------------
 
 
+def git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True)
+
+
+def has_ci_passed() -> bool:
+    record = ROOT / CI_RECORD
+    is_committed = not git("status", "--porcelain")
+    return record.exists() and is_committed and record.read_text() == git("rev-parse", "HEAD")
+
+
 def input_digest(stage: Stage, test_files: set[str]) -> str:
-    """Hash the stage's command and the files that it depends on, whether or not they are committed."""
-    listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z", "--", *stage.inputs]
-    names = set(subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")) | test_files
+    """Hash the stage's command and the files that it depends on, whether or not they are committed.
+
+    These include the helpers beside its test files. Of a Markdown file, only the code blocks count.
+    """
+    helpers = [f":(glob){Path(file).parent}/**" for file in test_files]
+
+    def listed(*pathspecs: str) -> set[str]:
+        listing = git("ls-files", "--cached", "--others", "--exclude-standard", "-z", "--", *pathspecs)
+        return set(listing.split("\0"))
+
+    names = listed(*stage.inputs) | test_files
+    if helpers:
+        names |= listed(*helpers, ":!*/test_*.py")
     digest = hashlib.sha256(f"{stage.command} {stage.tests}".encode())
     for name in sorted(names):
         if (ROOT / name).is_file():
-            digest.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
+            content = (ROOT / name).read_bytes()
+            if name.endswith(".md"):
+                content = b"\n".join(_CODE_BLOCK.findall(content))
+            digest.update(name.encode() + hashlib.sha256(content).digest())
     return digest.hexdigest()
 
 
@@ -249,6 +274,9 @@ def run_gate(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> boo
         else:
             print(f"{stage.name}: this result doesn't count, because files changed meanwhile", flush=True)
 
+    if not names and not has_ci_passed():
+        print("The gate needs a green CI on this commit. Commit any changes, and run: make ci")
+        return False
     print("Finding the stages that changes have affected.", flush=True)
     chosen = [stage for stage in stages if (stage.name in names if names else not has_passed(stage))]
     run_in_lanes(chosen, run)
@@ -258,6 +286,8 @@ def run_gate(stages: Sequence[Stage], names: Sequence[str], folder: Path) -> boo
         result = recorded(stage)
         print(result.describe(stage) if result else f"{stage.name:<22} not run with these files")
     lacking = [stage.name for stage in stages if not has_passed(stage)]
+    if not has_ci_passed():
+        lacking.append("a green CI")
     print(f"The gate isn't green. It lacks: {', '.join(lacking)}" if lacking else "The gate is green.")
     return all(map(has_passed, chosen))
 

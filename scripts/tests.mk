@@ -1,9 +1,8 @@
 # The tests beyond `make test`, which tests/README.md describes.
 #
 #   make test-setup          install the programs that tests use; the Debian packages among them need root
-#   make test-thorough       run the `thorough` tests from source
+#   make test-source         run the `source` tests that `make test` omits
 #   make test-installed      run the tests against the wheel, including the `slow` ones, with the newest dependencies
-#   make test-all            run test, test-thorough and test-installed; fails on unexpected skips
 #   make test-gate           run what is too slow for CI, with fixed seeds and pinned dependencies (STAGES=… selects stages)
 #   make test-search         look for new faults, with a new seed and the newest dependencies (STAGES=…; SEED=… repeats a run)
 #   make test-nightly        run the gate and then the search
@@ -19,7 +18,7 @@
 #
 # The targets from test-installed to test-deb install the Debian packages that they need, if they run as root.
 
-.PHONY: test-setup test-programs test-thorough test-installed test-all test-gate test-search test-nightly
+.PHONY: test-setup test-programs test-source test-installed test-gate test-search test-nightly
 .PHONY: test-unprivileged test-containers test-deb sim mutants scripts faults lost-disks soak
 
 test-setup: test-programs build/clients/.installed
@@ -31,10 +30,11 @@ test-programs:
 PYTEST := python -m pytest --numprocesses auto --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # Tests start hundreds of processes. Enable bytecode caching so that each one doesn't recompile every module.
-test test-thorough test-installed test-unprivileged mutants: export PYTHONDONTWRITEBYTECODE :=
+test test-source test-installed test-unprivileged mutants: export PYTHONDONTWRITEBYTECODE :=
 
-test-thorough: $(VENV)/.installed-test
-	$(BIN)/$(PYTEST) -m "thorough and not slow" $(ARGS)
+# Collecting every file would take longer than running these tests.
+test-source: $(VENV)/.installed-test
+	$(BIN)/$(PYTEST) --strict-skips -m "source and (slow or thorough)" $$(git grep -l mark.source -- '*/test_*.py') $(ARGS)
 
 test-installed test-unprivileged: export PYTHONSAFEPATH := 1
 test-installed: wheel test-setup $(RELEASED_LIBRARIES)
@@ -45,9 +45,6 @@ test-unprivileged: scripts/javascript/node_modules/.installed
 test-unprivileged: wheel test-setup $(RELEASED_LIBRARIES)
 	$(INSTALLED)/bin/python tests/packaging/unprivileged.py \
 		$(INSTALLED)/bin/$(PYTEST) -p no:cacheprovider --strict-skips -m "slow and not root and not source" $(ARGS)
-
-test-all: test-setup
-	$(MAKE) --keep-going test test-thorough test-installed ARGS='--strict-skips $(ARGS)'
 
 test-gate test-search test-nightly: $(VENV)/.installed-test test-setup
 

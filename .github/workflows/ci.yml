@@ -1,15 +1,16 @@
-# Each job prepares a Debian 12 container, and runs one command that also works in a checkout (tests/README.md).
-# All of them need the full history: the version counts the commits, and the tests run earlier releases.
+# Each job prepares a Debian 12 container, and runs commands that also work in a checkout (tests/README.md).
 name: CI
 
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+    inputs:
+      release:
+        description: The full hash of a commit to publish as a release. Without one, the nightly tier runs.
 
 permissions:
   contents: read
@@ -19,15 +20,10 @@ env:
   LANG: C.UTF-8
 
 jobs:
-  uncompiled:
-    name: ${{ matrix.job }}
-    strategy:
-      fail-fast: false
-      matrix:
-        job: [lint, source]
+  test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container: &container
+    timeout-minutes: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 90 || 360 }}
+    container:
       # This is Debian 12 with git, and with the cargo that builds iroh for the nightly tier.
       image: rust:1-bookworm
       # The tests run as root, and create namespaces and loop devices. Their overlays need a /tmp that isn't one.
@@ -36,66 +32,28 @@ jobs:
       - &clone
         uses: actions/checkout@v5
         with:
-          fetch-depth: 0
+          ref: ${{ inputs.release }}
+          fetch-depth: 0 # The tests run earlier releases.
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: .ci/run ${{ matrix.job }}
-
-  compile:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    container: *container
-    steps:
-      - *clone
-      - uses: ./.github/actions/prepare
-      - run: make wheel
-      - uses: actions/upload-artifact@v5
-        with:
-          name: wheel
-          path: build/wheel/*.whl
-          if-no-files-found: error
-
-  installed:
-    name: ${{ matrix.job }}
-    needs: compile
-    strategy:
-      fail-fast: false
-      matrix:
-        job: [wheel, system]
-    runs-on: ubuntu-24.04
-    timeout-minutes: 180
-    container: *container
-    steps:
-      - *clone
-      - uses: ./.github/actions/prepare
-      - uses: actions/download-artifact@v5
-        with:
-          name: wheel
-          path: build/wheel
-      - run: make wheel WHEEL_FILE="$(echo build/wheel/*.whl)"
-      - run: .ci/run ${{ matrix.job }}
-
-  nightly:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    container: *container
-    steps:
-      - *clone
-      - uses: ./.github/actions/prepare
-      - run: make test-nightly
+      - run: .ci/run
+      - if: github.event_name == 'schedule' || (github.event_name == 'workflow_dispatch' && !inputs.release)
+        run: make test-nightly
       - if: always()
         uses: actions/upload-artifact@v5
         with:
           name: nightly-logs
+          if-no-files-found: ignore
           path: |
             build/nightly/gate
             build/nightly/search
             build/release/*.log
 
   release:
-    if: github.ref_type == 'tag'
-    needs: [uncompiled, installed]
+    if: inputs.release
+    needs: test
+    outputs:
+      version: ${{ steps.check.outputs.version }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container: debian:12
@@ -116,10 +74,12 @@ jobs:
         run: |
           deploy/install-python.sh /opt/python
           ln -s /opt/python/bin/python3.15 /usr/local/bin
-      - name: Check that the tag names this commit's version
+      - name: Check that this commit has the version of a release
+        id: check
         run: |
           version=$(python3.15 -I aspen/build.py)
-          [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "The tag is $GITHUB_REF_NAME, but the version is $version."; exit 1; }
+          case $version in *+*) echo "$version isn't the version of a release."; exit 1 ;; esac
+          echo "version=$version" >>"$GITHUB_OUTPUT"
       - run: make release
       - uses: actions/upload-artifact@v5
         with:
@@ -137,6 +97,8 @@ jobs:
     env:
       GH_REPO: ${{ github.repository }}
       GH_TOKEN: ${{ github.token }}
+      COMMIT: ${{ inputs.release }}
+      VERSION: ${{ needs.release.outputs.version }}
     steps:
       - uses: actions/download-artifact@v5
         with:
@@ -148,9 +110,7 @@ jobs:
         run: |
           for file in *~*; do mv "$file" "${file//\~/.}"; done
           sed -i 's/~/./g' SHA256SUMS
-      - name: Attach the files to the tag's release
+      - name: Publish the files
         run: |
           (cd dist && sha256sum --check SHA256SUMS)
-          gh release view "$GITHUB_REF_NAME" >/dev/null ||
-            gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md describes this release."
-          gh release upload "$GITHUB_REF_NAME" dist/* --clobber
+          gh release create "v$VERSION" dist/* --target "$COMMIT" --notes "CHANGELOG.md describes this release."

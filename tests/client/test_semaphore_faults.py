@@ -21,7 +21,7 @@ from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.tiers import scaled, seeded
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, needs("flock")]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, needs("flock")]
 
 LIMIT = 2
 WAITERS = 3

@@ -27,7 +27,7 @@ from tests.support.e2e.leader_changes import (
 from tests.support.raft_timings import QUICK_ELECTIONS
 from tests.support.tiers import seeded
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 ZONE_FILE = b"$TTL 300\n@ SOA ns1 hostmaster 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 PLAIN_ZONE = "plain.test"

@@ -66,6 +66,7 @@ def test_audit_log_is_filtered_and_paged(page, ui_node, own):
     shows(page, "No changes match these filters")
 
 
+@pytest.mark.nightly
 def test_folder_is_exported_copied_and_deleted(page, ui_node, own):
     for key in ("from/a", "from/b/c", "to/a"):
         api(ui_node, "PUT", f"/v1/kv/{own}/{key}", key.encode())
@@ -92,6 +93,7 @@ def test_folder_is_exported_copied_and_deleted(page, ui_node, own):
     assert (keys(ui_node, f"{own}/from/"), keys(ui_node, f"{own}/to/")) == (2, 1)
 
 
+@pytest.mark.nightly
 def test_search_says_how_far_it_got(page, ui_node, own):
     records = [
         {"name": f"{own}-{number}", "type": "A", "ttl": 60, "data": ["192.0.2.1"]} for number in range(201)
@@ -107,6 +109,7 @@ def test_search_says_how_far_it_got(page, ui_node, own):
     shows(page, "Try a more specific search.")
 
 
+@pytest.mark.nightly
 def test_charts_show_the_time_before_the_page_was_opened(browser, ui_node):
     wait_until(lambda: len(api(ui_node, "GET", "/v1/metrics/history")["samples"]) > 2, "the node has samples")
     with opened(browser, ui(ui_node)) as page:

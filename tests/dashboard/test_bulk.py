@@ -45,6 +45,7 @@ def expect_diff(page: Page, *lines: str) -> None:
     expect(page.get_by_role("list", name="Diff").get_by_role("listitem")).to_have_text(list(lines))
 
 
+@pytest.mark.nightly
 def test_filter_matches_whole_addresses_types_and_names(page, zone):
     visit(page, f"zones/{zone}")
     for text, names in {
@@ -75,6 +76,7 @@ def test_selected_rows_are_changed_in_sorted_order(page, zone):
     shows(page, f"2 unsaved changes in {zone}")
 
 
+@pytest.mark.nightly
 def test_keys_bring_back_the_row_that_they_act_on(page, ui_node):
     hosts = "".join(f"host-{number} A 192.0.2.1\n" for number in range(400))
     visit(page, f"zones/{create(ui_node, f'long{next(NUMBERS)}.example', hosts)}")
@@ -86,6 +88,7 @@ def test_keys_bring_back_the_row_that_they_act_on(page, ui_node):
         expect(page.locator(":focus")).to_be_in_viewport()
 
 
+@pytest.mark.nightly
 def test_duplicate_gets_a_custom_ttl(page, ui_node, zone):
     visit(page, f"zones/{zone}")
     button(page, "Edit host-1 A").click()
@@ -119,6 +122,7 @@ def test_pasted_records_are_previewed(page, ui_node, zone):
     assert listed(ui_node, zone, "db") == [(3600, ["192.0.2.7"])]
 
 
+@pytest.mark.nightly
 def test_copied_zone_is_previewed(page, ui_node, zone):
     visit(page, f"zones/{zone}")
     choose(page, "Actions", "Copy zone…")
@@ -130,6 +134,7 @@ def test_copied_zone_is_previewed(page, ui_node, zone):
     assert listed(ui_node, f"copy.{zone}", "www") == [(300, [f"webmail.copy.{zone}."])]
 
 
+@pytest.mark.nightly
 def test_replaced_address_is_previewed(page, ui_node):
     number = next(NUMBERS)
     old = f"203.0.113.{number}"
@@ -148,6 +153,7 @@ def test_replaced_address_is_previewed(page, ui_node):
     assert listed(ui_node, first, "www") == [(300, ["203.0.113.200"])]
 
 
+@pytest.mark.nightly
 def test_zones_sort_naturally(page, ui_node):
     for octet in (10, 100, 2):
         create(ui_node, f"{octet}.99.10.in-addr.arpa", "1 PTR a.example.\n" * (octet == 2))
@@ -158,6 +164,7 @@ def test_zones_sort_naturally(page, ui_node):
     assert [row[0].partition(".")[0] for row in cells(page, "Zones")] == ["10", "100", "2"]
 
 
+@pytest.mark.nightly
 def test_international_zone_shows_both_forms(page, ui_node):
     name = create(ui_node, "xn--pple-43d.example")
     visit(page, "zones?q=xn--")
@@ -166,6 +173,7 @@ def test_international_zone_shows_both_forms(page, ui_node):
     expect(page.locator("h1")).to_contain_text(name)
 
 
+@pytest.mark.nightly
 def test_spreadsheet_becomes_a_zone(page, ui_node):
     name = f"sheet{page.viewport_size['width']}.example"
     visit(page, "zones/new/file")

@@ -99,6 +99,7 @@ def test_record_fails_over_until_the_check_ends(page, ui_node, servers, width):
     assert records(ui_node, name) == {"A": [SECOND]}
 
 
+@pytest.mark.nightly
 def test_undone_failover_can_be_repeated_and_its_check_ended(page, ui_node, servers, width):
     name = f"undone{width}.example"
     check = f"/v1/checks/www-undone{width}-example"
@@ -120,6 +121,7 @@ def test_undone_failover_can_be_repeated_and_its_check_ended(page, ui_node, serv
     assert ui_node.request("GET", check).status == 404
 
 
+@pytest.mark.nightly
 def test_records_page_shows_the_state_of_a_failover_name(page, ui_node, servers, width):
     service = f"state{width}"
     name = f"{service}.example"
@@ -170,6 +172,7 @@ def test_failover_keeps_a_private_name_and_its_service_private(page, ui_node, se
     api(ui_node, "DELETE", f"/v1/checks/{service}")
 
 
+@pytest.mark.nightly
 def test_a_service_with_registered_instances_is_refused(page, ui_node, servers, width):
     name = f"shared{width}.example"
     zone(ui_node, name, ("www", "A", FIRST))
@@ -179,6 +182,7 @@ def test_a_service_with_registered_instances_is_refused(page, ui_node, servers, 
     shows(page, "has an instance own that registered itself")
 
 
+@pytest.mark.nightly
 def test_declining_a_failing_check_changes_nothing(page, ui_node, servers, width):
     name = f"dead{width}.example"
     zone(ui_node, name, ("www", "A", DEAD))
@@ -196,6 +200,7 @@ def test_declining_a_failing_check_changes_nothing(page, ui_node, servers, width
     assert ui_node.request("GET", f"/v1/checks/www-dead{width}-example").status == 404
 
 
+@pytest.mark.nightly
 def test_edit_keeps_the_other_settings(page, ui_node, servers, width):
     path = f"/v1/checks/edited{width}"
     config = {"check": f"http://a.example:{servers.port}/", "addresses": [DEAD], "contains": "<i>up</i>"}

@@ -33,6 +33,7 @@ pytestmark = pytest.mark.slow
 TOKEN = "a token that only tests know"
 
 
+@pytest.mark.nightly
 def test_search_finds_an_address_in_all_data(page, ui_node):
     width = page.viewport_size["width"]
     name, address = f"shop{width}.example", f"192.0.{width % 256}.17"
@@ -64,6 +65,7 @@ def test_search_finds_an_address_in_all_data(page, ui_node):
     look(page, "revoked")
 
 
+@pytest.mark.nightly
 def test_membership_changes(browser, tmp_path, request):
     """Use the default election timeouts, because the browser can starve the nodes of CPU time."""
     three = Cluster(tmp_path, 3)
@@ -171,6 +173,7 @@ def test_write_is_retried_only_when_safe(page):
         assert (page.evaluate(send, path), len(sent), len(set(sent))) == (outcome, requests, 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_repeatable_write_keeps_its_key_unless_that_is_refused(page):
     send = """(path) => import("./api.js")
@@ -237,6 +240,7 @@ def test_sign_in_keeps_the_token_out_of_urls(browser, tmp_path, request):
     assert TOKEN not in node.log()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_themes_shortcuts_bad_urls_and_unreachable_node(page, ui_node):
     def brightness() -> float:

@@ -167,6 +167,7 @@ def test_overview_shows_traffic_and_failing_servers(page, ui_node):
         expect(rows(page, "Top names")).to_have_count(6 if "queries" in rights else 0)
 
 
+@pytest.mark.nightly
 def test_failing_name_is_explained_for_a_client_that_it_fails_for(page, ui_node):
     create_zones(page)
     for client in (STAFF, STAFF, STRANGER):
@@ -183,6 +184,7 @@ def test_failing_name_is_explained_for_a_client_that_it_fails_for(page, ui_node)
     look(page, "queries-lookup-differs")
 
 
+@pytest.mark.nightly
 def test_lookup_asks_the_question_that_was_meant(page, ui_node):
     name_clients(page, "2.0.192.in-addr.arpa", {"21": "four"})
     name_clients(page, "8.b.d.0.1.0.0.2.ip6.arpa", {"a" + ".0" * 23: "six"})
@@ -213,6 +215,7 @@ def test_lookup_asks_the_question_that_was_meant(page, ui_node):
     look(page, "queries-lookup-self")
 
 
+@pytest.mark.nightly
 def test_lookup_says_why_a_service_has_no_addresses(page):
     for instance, passing in (("one", True), ("two", False)):
         send(page, "PUT", f"/v1/services/web/{instance}?ttl_ms=600000", addresses=[HOST], passing=passing)
@@ -223,6 +226,7 @@ def test_lookup_says_why_a_service_has_no_addresses(page):
     look(page, "queries-lookup-service")
 
 
+@pytest.mark.nightly
 def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
     visit(page, "queries/live")
     expect(page.locator("h2 .aside")).to_have_text("live")
@@ -232,6 +236,7 @@ def test_live_view_offers_no_lookup_for_a_transfer(page, ui_node):
     expect(rows(page, "Live queries").get_by_role("link")).to_have_text(["any.example"])
 
 
+@pytest.mark.nightly
 def test_live_view_follows_queries_and_explains_them(page, ui_node):
     state = page.locator("h2 .aside")
     create_zones(page)
@@ -300,6 +305,7 @@ def test_live_view_follows_queries_and_explains_them(page, ui_node):
     look(page, "queries-live-busy")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_estimates_skipped_queries_and_failed_reads_are_marked(page, ui_node):
     ask(ui_node, "a.example", client=STRANGER)
@@ -329,6 +335,7 @@ def test_estimates_skipped_queries_and_failed_reads_are_marked(page, ui_node):
     shows(page, "≈1,400 skipped")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("dns_settings", [{"query_statistics": False}])
 def test_pages_say_that_statistics_are_off(page):
     for place, title in (("queries/live", "Queries"), ("", "Overview")):

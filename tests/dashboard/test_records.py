@@ -124,6 +124,7 @@ def test_edits_are_reviewed_and_saved_atomically(page, ui_node):
     assert api(shop.node, "GET", shop.path)["serial"] == 2
 
 
+@pytest.mark.nightly
 def test_edit_survives_full_local_storage(wide, shop):
     shop.change("add", f"www.{shop.name}.{shop.name}.", "A", "192.0.2.1")
     visit(wide, shop.place)
@@ -136,6 +137,7 @@ def test_edit_survives_full_local_storage(wide, shop):
     assert shop.answers(f"www.{shop.name}") == ["192.0.2.2"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("slow", "said"), [("./export*", "was not deleted"), (".", "Deleted shop")])
 def test_dismissed_dialog_reports_its_result(wide, shop, slow, said):
     visit(wide, shop.place)
@@ -189,6 +191,7 @@ def test_merged_save_is_applied_once_despite_lost_response(wide, shop):
     assert api(shop.node, "GET", shop.path)["serial"] == 3
 
 
+@pytest.mark.nightly
 def test_undo_skips_records_changed_since(page, shop):
     gone = [{"op": "delete", "name": name} for name in ("api", "blog", "evil", "xn--bcher-kva")]
     api(shop.node, "POST", f"{shop.path}/records", {"changes": gone})
@@ -206,6 +209,7 @@ def test_undo_skips_records_changed_since(page, shop):
     assert (shop.answers("blog", "CNAME"), len(shop.answers("api"))) == (["pages.hosting.example."], 2)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("label", ["IPv4 address", "Comment"])
 def test_toast_undoes_its_own_save_despite_a_later_comment(wide, shop, label):
     visit(wide, shop.place)
@@ -221,6 +225,7 @@ def test_toast_undoes_its_own_save_despite_a_later_comment(wide, shop, label):
         unsaved(wide, "− mail A 192.0.2.26", "+ mail A 192.0.2.25")
 
 
+@pytest.mark.nightly
 def test_record_takes_only_the_ttl_of_the_rrset_that_it_joins(wide, ui_node):
     shop = Shop(ui_node, "@ 60 A 192.0.2.1\n")
     default_ttl = str(api(ui_node, "GET", shop.path)["settings"]["default_ttl_s"])
@@ -238,6 +243,7 @@ def test_record_takes_only_the_ttl_of_the_rrset_that_it_joins(wide, ui_node):
         expect(ttl).to_have_value(seconds)
 
 
+@pytest.mark.nightly
 def test_address_of_a_name_with_an_alias_is_refused(wide, shop):
     shop.change("set", "www", "ALIAS", f"mail.{shop.name}.")
     wait_until(lambda: shop.answers("www"), "the ALIAS has its address")
@@ -251,6 +257,7 @@ def test_address_of_a_name_with_an_alias_is_refused(wide, shop):
     assert shop.answers("www") == ["192.0.2.25"]
 
 
+@pytest.mark.nightly
 def test_save_and_its_undo_survive_leaving_the_page(wide, shop):
     def leave(route) -> None:
         visit(wide, "keys")
@@ -269,6 +276,7 @@ def test_save_and_its_undo_survive_leaving_the_page(wide, shop):
     assert shop.answers("mail") == ["192.0.2.25"]
 
 
+@pytest.mark.nightly
 def test_editing_with_the_keyboard_only(wide, shop):
     visit(wide, f"{shop.place}?q=api.{shop.name}")
     expect(rows(wide, "Records of")).to_have_count(2)
@@ -292,6 +300,7 @@ def test_editing_with_the_keyboard_only(wide, shop):
     assert (len(shop.answers("api")), shop.answers("xn--gre-6ka8l", "TXT")) == (2, [])
 
 
+@pytest.mark.nightly
 def test_bulk_edit_in_a_large_zone(wide, ui_node):
     shop = Shop(ui_node, "".join(f"host-{at} A 10.0.{at // 250}.{at % 250}\n" for at in range(5_000)))
     visit(wide, shop.place)
@@ -332,6 +341,7 @@ ANNOTATED = """old A 192.0.2.8 ; in rack 7
 """
 
 
+@pytest.mark.nightly
 def test_record_is_disabled_with_a_comment(page, ui_node):
     shop = Shop(ui_node, ANNOTATED)
     visit(page, shop.place)
@@ -355,6 +365,7 @@ def test_record_is_disabled_with_a_comment(page, ui_node):
     assert len(shop.answers("api")) == 2
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "edit",
     [
@@ -386,6 +397,7 @@ def test_staged_undo_restores_comments_and_disabled_records(wide, shop, edit):
     assert addresses() == before
 
 
+@pytest.mark.nightly
 def test_comment_of_another_user_appears(wide, shop):
     visit(wide, shop.place)
     button(wide, "Edit mail A").wait_for()
@@ -405,6 +417,7 @@ def test_comment_is_shown_as_text(page, ui_node):
     assert checkbox["x"] < page.viewport_size["width"]
 
 
+@pytest.mark.nightly
 def test_inactive_rrsets_can_be_edited(wide, ui_node):
     shop = Shop(ui_node, ANNOTATED)
     visit(wide, shop.place)

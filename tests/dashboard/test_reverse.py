@@ -66,6 +66,7 @@ def test_reverse_dns_from_network_to_ptr(page, ui_node):
     }
 
 
+@pytest.mark.nightly
 def test_warnings_are_shown_and_fixed_before_saving(page, ui_node):
     name = f"bakery{page.viewport_size['width']}.example"
     zone(ui_node, name, ("@", "MX", "0 ."), ("@", "TXT", "v=spf1 -all"))
@@ -87,6 +88,7 @@ def test_warnings_are_shown_and_fixed_before_saving(page, ui_node):
     shows(page, f"ns1.{name} has no address record")
 
 
+@pytest.mark.nightly
 def test_quick_save_stops_at_an_unseen_warning(browser, ui_node):
     zone(ui_node, "shop.example")
     with opened(browser, ui(ui_node, "zones/shop.example")) as page:
@@ -101,6 +103,7 @@ def test_quick_save_stops_at_an_unseen_warning(browser, ui_node):
         shows(page, "Saved 1 change.")
 
 
+@pytest.mark.nightly
 def test_reverse_zone_gets_no_registrar_advice(page, ui_node):
     octet = page.viewport_size["width"] % 256
     visit(page, "zones/new")

@@ -55,6 +55,7 @@ def press(page: Page, name: str, then: str = "") -> None:
         shows(page, then)
 
 
+@pytest.mark.nightly
 def test_large_service_is_listed_in_full(page, ui_node, own):
     for number in range(200):
         api(
@@ -115,6 +116,7 @@ def test_instances_are_drained_undrained_and_removed(page, ui_node, own):
     expect(page.locator("main button")).to_have_count(0)
 
 
+@pytest.mark.nightly
 def test_binary_keys_are_browsed_and_updated_live(page, ui_node, own):
     many = (base64.b64encode(f"{own}/many/{at}".encode()).decode() for at in range(100, 400))
     for _ in range(3):
@@ -207,6 +209,7 @@ def test_limited_token_edits_only_its_keys(page, ui_node, own):
     assert stored(ui_node, f"mine-{own}/a") == b"2" * 30_000
 
 
+@pytest.mark.nightly
 def test_packets_are_listed_and_filtered(page, ui_node, own):
     packets = [sign(f"user-data=listed-{own}-{number:02}") for number in range(27)]
     for packet in packets:
@@ -227,6 +230,7 @@ def test_packets_are_listed_and_filtered(page, ui_node, own):
     shows(page, "No packets match these filters")
 
 
+@pytest.mark.nightly
 def test_a_packet_is_decoded_and_its_key_denied(page, ui_node):
     packet = sign("relay=https://ui.example./", more=("@ A 192.0.2.7", "note TXT \\<b\\>bold\\</b\\>"))
     ui_node.put(packet)

@@ -129,6 +129,7 @@ def test_web_server_mail_and_signed_delegation_of_a_bakery(page, ui_node, regist
     assert answers(ui_node, name) == ["192.0.2.80"]
 
 
+@pytest.mark.nightly
 def test_unsigned_zone_with_a_leftover_ds_is_bogus(page, ui_node, registry, name):
     zone(ui_node, name)
     registry.rcode = NOERROR
@@ -155,6 +156,7 @@ def test_unsigned_zone_with_a_leftover_ds_is_bogus(page, ui_node, registry, name
     shows(page, "unsigned, and bogus")
 
 
+@pytest.mark.nightly
 def test_signing_waits_for_caches_if_the_domain_is_known(page, ui_node, registry, name):
     zone(ui_node, name)
     registry.rcode = NOERROR
@@ -206,6 +208,7 @@ def test_private_zones_get_no_registrar_advice(page, ui_node, name):
     api(ui_node, "DELETE", "/v1/views/office")
 
 
+@pytest.mark.nightly
 def test_zone_is_signed_with_nsec3_and_switches(page, ui_node, registry, name):
     registry.rcode = NXDOMAIN
     link(page, "New zone").click()
@@ -233,6 +236,7 @@ def test_zone_is_signed_with_nsec3_and_switches(page, ui_node, registry, name):
         assert bool(answers(ui_node, name, "NSEC3PARAM")) != had_nsec3
 
 
+@pytest.mark.nightly
 def test_files_are_shown_before_they_are_imported(page, ui_node, name):
     visit(page, "zones/new/file")
     pick(page, FILE.format(name, "nowhere"))
@@ -259,6 +263,7 @@ def test_files_are_shown_before_they_are_imported(page, ui_node, name):
     assert answers(ui_node, f"www.{name}") == ["192.0.2.1"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [NARROW])
 def test_a_catalog_is_consumed(page, ui_node, single, name):
     (other,) = single.nodes
@@ -286,6 +291,7 @@ def test_a_catalog_is_consumed(page, ui_node, single, name):
     shows(page, f"Stopped consuming {catalog}")
 
 
+@pytest.mark.nightly
 def test_a_zone_is_copied_by_and_from_another_server(page, ui_node, single, name, tmp_path):
     (other,) = single.nodes
     zone(other, name, ("www", "A", "192.0.2.9"))
@@ -336,6 +342,7 @@ def test_a_zone_is_copied_by_and_from_another_server(page, ui_node, single, name
     assert (now["query_acl"], now["notify"], now["transfer_keys"]) == (["127.0.0.0/8"], [], [])
 
 
+@pytest.mark.nightly
 def test_removing_a_secondary_keeps_an_earlier_permission(page, ui_node, name):
     zone(ui_node, name)
     api(ui_node, "PATCH", f"/v1/zones/{name}", {"settings": {"transfer_acl": [HOST]}})
@@ -351,6 +358,7 @@ def test_removing_a_secondary_keeps_an_earlier_permission(page, ui_node, name):
     assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["transfer_acl"] == [HOST]
 
 
+@pytest.mark.nightly
 def test_ds_record_of_an_origin(page, ui_node, registry):
     origin = api(ui_node, "GET", "/v1/cluster/status")["dns"]["origins"][0]
     visit(page, "cluster/load")
@@ -365,6 +373,7 @@ def test_ds_record_of_an_origin(page, ui_node, registry):
     api(ui_node, "DELETE", f"/v1/zones/{origin}/dnssec?force=true")
 
 
+@pytest.mark.nightly
 def test_kept_edit_of_a_setting_conflicts_with_a_later_change(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
@@ -384,6 +393,7 @@ def test_kept_edit_of_a_setting_conflicts_with_a_later_change(page, ui_node, nam
     assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["default_ttl_s"] == 77
 
 
+@pytest.mark.nightly
 def test_settings_turn_on_address_rotation(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
@@ -393,6 +403,7 @@ def test_settings_turn_on_address_rotation(page, ui_node, name):
     assert api(ui_node, "GET", f"/v1/zones/{name}")["settings"]["rotate_addresses"] is True
 
 
+@pytest.mark.nightly
 def test_settings_keep_the_types_of_a_self_rule_together(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
@@ -405,6 +416,7 @@ def test_settings_keep_the_types_of_a_self_rule_together(page, ui_node, name):
     ]
 
 
+@pytest.mark.nightly
 def test_key_list_shows_the_zones_of_self_rules(page, ui_node, name):
     zone(ui_node, name)
     api(ui_node, "PUT", f"/v1/tsig-keys/pc.{name}", {})
@@ -414,6 +426,7 @@ def test_key_list_shows_the_zones_of_self_rules(page, ui_node, name):
     shows(page, f"Transfers and updates of {name} that use this key")
 
 
+@pytest.mark.nightly
 def test_errors_name_labels_instead_of_settings_and_commands(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")
@@ -433,6 +446,7 @@ def test_errors_name_labels_instead_of_settings_and_commands(page, ui_node, name
     expect(token_name).to_have_attribute("aria-invalid", "true")
 
 
+@pytest.mark.nightly
 def test_settings_warn_of_unsigned_updates(page, ui_node, name):
     zone(ui_node, name)
     visit(page, f"zones/{name}/settings")

@@ -161,6 +161,7 @@ def publish_ports(site: Site, services: list[dict]) -> None:
     site.operator.host.run("nft", f"table ip nat {{ {chain} }}")
 
 
+@pytest.mark.nightly
 def test_compose_serves_other_machines(request, site):
     start, create_tokens, register, crontab = blocks_for(request)[DOCKER_GUIDE]
     (prometheus,) = blocks_for(request)[REFERENCE]
@@ -230,6 +231,7 @@ def test_manifest_serves_other_pods(request, site):
     assert_three_targets_are_up(client)
 
 
+@pytest.mark.nightly
 @needs("helm")
 def test_chart_serves_other_pods(request, site):
     """The generated certificate works, and the ServiceMonitor describes a scrape that succeeds."""

@@ -78,6 +78,7 @@ def test_nodes_meet_without_multicast(request, lab, machine_on):
     assert re.search("connected|inbound", one.run(list_peers))
 
 
+@pytest.mark.nightly
 def test_nodes_meet_through_a_public_node(request, nat_site):
     for_all, for_public = blocks_for(request)["how-to/discovery.md"]
     public, one, two = nat_site
@@ -94,6 +95,7 @@ def test_nodes_meet_through_a_public_node(request, nat_site):
     wait_until(lambda: two.succeeds(fetch), "the node has published its addresses", 60, 0.2)
 
 
+@pytest.mark.nightly
 def test_nodes_connect_through_a_standalone_relay(request, nat_site, tmp_path):
     skip_unless_systemd_boots()
     unit, start_relay, settings, list_peers = blocks_for(request)["how-to/discovery.md"]

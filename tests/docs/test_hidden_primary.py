@@ -18,6 +18,7 @@ from tests.support.peers.daemon import Peer
 from tests.support.peers.knot import KnotPeer
 from tests.support.peers.nsd import NsdPeer
 from tests.support.programs import needs
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, needs("dig")]
@@ -66,7 +67,10 @@ def kill_leader(nodes: list[HostNode]) -> HostNode:
 
 @pytest.mark.parametrize(
     ("program", "has_catalog"),
-    [(KnotPeer, False), (NsdPeer, False), (BindPeer, False), (KnotPeer, True), (BindPeer, True)],
+    matrix(
+        [(KnotPeer, False), (NsdPeer, False), (BindPeer, False), (KnotPeer, True), (BindPeer, True)],
+        in_ci=[(KnotPeer, True)],
+    ),
 )
 def test_secondary_serves_the_zones(request, lab, program, has_catalog):
     blocks = blocks_for(request)

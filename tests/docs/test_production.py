@@ -22,7 +22,7 @@ from tests.support.packaging.booted import REPOSITORY, Machine, booted, install,
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 NODES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
 CLIENT = "192.0.2.4"

@@ -11,7 +11,7 @@ from tests.support.lab.public_dns import NODE_COMMAND, RESOLVER_ADDRESS, Registr
 from tests.support.programs import needs
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.root]
 
 CLUSTER_SECRET = "9d41c07be2a35f68d1b0e7c4a9f2536d"
 NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}

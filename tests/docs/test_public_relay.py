@@ -26,6 +26,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.root,
     needs("dig", "curl", "knotd", "knotc", "keymgr", "unbound", "pebble"),
 ]

@@ -31,7 +31,7 @@ from tests.support.packaging.booted import Machine, booted, install, skip_unless
 from tests.support.programs import require
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.root]
 
 PAGE = "how-to/resolvers.md"
 NODE_ADDRESSES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")

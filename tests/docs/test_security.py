@@ -100,6 +100,7 @@ def test_limited_token_works_from_another_machine(request, production):
     assert read_zone(client, token) == "401"
 
 
+@pytest.mark.nightly
 @needs("dig")
 def test_secrets_are_rotated(request, production):
     nodes, client = production
@@ -167,6 +168,7 @@ def start_ca(machine: Machine) -> dict[str, str]:
     }
 
 
+@pytest.mark.nightly
 @needs("kdig", "pebble")
 def test_encrypted_dns_reaches_another_machine(request, tmp_path):
     """A single node serves a certificate from files, and then one from Pebble in place of Let's Encrypt."""

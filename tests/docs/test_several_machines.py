@@ -13,7 +13,7 @@ from tests.support.cli.documented import blocks_for, fill_placeholders
 from tests.support.lab.machines import Machine, on_one_lan
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.root]
 
 CLUSTER_SECRET = "of these machines alone, which nobody guesses"
 NO_WORKERS = {"ASPEN_DNS_SERVER_WORKERS": "0"}

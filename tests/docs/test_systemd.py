@@ -15,7 +15,7 @@ from tests.support.packaging.booted import (
     wheels,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.root]
 
 SERVICE = "aspen.service"
 COOKIE = "ASPEN_CLUSTER_SECRET=3b0c5c1f6e7d4a9980a7f2e4d6c8b1a0\n"

@@ -11,7 +11,7 @@ import pytest
 from tests.support.failover.faults import FAULTS
 from tests.support.programs import require
 from tests.support.releases import PREVIOUS_RELEASE, RELEASES
-from tests.support.tiers import scaled, seeds
+from tests.support.tiers import scaled, seeded, seeds
 
 RUNNER = Path(__file__).with_name("failover.py")
 FAULTS_BY_CLUSTER = ("upgrade,rate,busy,resolver", "acl,unsignable,full,slow,link")
@@ -29,6 +29,15 @@ def run(folder: Path, faults: str, *options: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.slow
+@pytest.mark.root
+def test_names_follow_despite_a_cut_link(tmp_path):
+    done = run(tmp_path, "link", f"--seed={seeded(1)}")
+    assert done.returncode == 0
+    assert re.search(r"^link: .* dies at", done.stdout, re.MULTILINE)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", seeds(1, large=4, first=1))
 @pytest.mark.root
 def test_names_follow_or_are_reported_within_30_seconds(tmp_path, seed):

@@ -21,7 +21,7 @@ from tests.support.faults.leases import LONG_KEY
 from tests.support.faults.nemesis import NoSync
 from tests.support.faults.workload import Acknowledged
 from tests.support.sim.history import History, Kind, Operation, Outcome
-from tests.support.tiers import scaled, seeded
+from tests.support.tiers import matrix, scaled, seeded
 from tests.support.waiting import wait_until
 
 RUN = Path(__file__).with_name("run.py")
@@ -37,7 +37,7 @@ RUNS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize("name", matrix(RUNS, in_ci=["all faults"]))
 @pytest.mark.root
 def test_client_histories_are_correct_under_faults(tmp_path, name):
     """Reads that may be stale must be caught by the checker, or a pass would prove nothing."""

@@ -18,7 +18,7 @@ from tests.support.e2e.cluster import wait_settled
 from tests.support.lab.inside import inside
 from tests.support.tiers import scaled
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 CHECKS = [checks.status_code_conformance, checks.content_type_conformance, checks.response_schema_conformance]
 EXAMPLES = scaled(1, large=4)  # per operation, for both valid and invalid requests

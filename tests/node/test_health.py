@@ -21,6 +21,7 @@ RECORDS = 3_900
 """The number of A records to add to one name. They nearly fill a DNS message."""
 
 
+@pytest.mark.nightly
 def test_stuck_worker_fails_the_liveness_probe(tmp_path):
     with running(tmp_path, 1, enter=with_limits(DNS_WORKER_STUCK_MS=OUTLASTS_STALL_MS)) as (node,):
         wait_until(lambda: node.probe("/healthz").status == 200, "the liveness probe passes")
@@ -43,6 +44,7 @@ def fill(node, name):
     wait_until(lambda: not dns.query.tcp(message, HOST, 30, node.dns_port).rcode(), f"{name} is there", 60)
 
 
+@pytest.mark.nightly
 def test_concurrent_large_updates_do_not_starve_the_watchdog(tmp_path):
     settings = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "3000000"}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

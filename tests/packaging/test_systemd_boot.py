@@ -89,6 +89,7 @@ def wait_restarted(node: Machine, before: int) -> None:
     wait_shows(node, SERVICE, "ActiveState", "active")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("which", "says"), [("worker", "watchdog_keepalive_withheld"), ("node", "Watchdog timeout")]
 )
@@ -116,6 +117,7 @@ def test_stopped_service_stays_stopped_and_keeps_its_data(running_machine):
     assert running_machine.block("aspen kv get kept") == "yes"
 
 
+@pytest.mark.nightly
 def test_invalid_setting_fails_without_a_restart_loop(running_machine):
     stop(running_machine, SETTINGS + "no_such_setting = 1\n")
     assert running_machine.run("systemctl", "start", SERVICE).returncode != 0
@@ -127,6 +129,7 @@ def test_invalid_setting_fails_without_a_restart_loop(running_machine):
     assert "no_such_setting" in running_machine.journal()
 
 
+@pytest.mark.nightly
 def test_template_instances_run_several_nodes(running_machine):
     running_machine.write("/etc/aspen/two.env", ENVIRONMENT)
     ports = 'quic_port = 7302\nhttp_addr = "127.0.0.1:8082"\ndns_port = 5302\n'
@@ -141,6 +144,7 @@ def test_template_instances_run_several_nodes(running_machine):
     running_machine.systemctl("stop aspen@two.service")
 
 
+@pytest.mark.nightly
 def test_encrypted_listeners_are_socket_activated(running_machine, request):
     units = f"aspen-dns.socket aspen-https.socket aspen-dot.socket aspen-doq.socket {SERVICE}"
     stop(running_machine, SETTINGS + '[dns_server.https_config]\ndomains = ["localhost"]\n')
@@ -156,6 +160,7 @@ def test_encrypted_listeners_are_socket_activated(running_machine, request):
     assert [fields[1] for fields in sockets if fields[3].endswith(":853")] == ["0"]
 
 
+@pytest.mark.nightly
 def test_port_in_use_fails_the_service_without_a_restart_loop(running_machine, request):
     stop(running_machine, SETTINGS)
     request.addfinalizer(lambda: stop(running_machine, SETTINGS))

@@ -116,6 +116,7 @@ def test_burst_waits_for_a_stalled_node(cluster):
         assert Counter(map(read_status, connections)) == {200: BURST}
 
 
+@pytest.mark.nightly
 def test_burst_over_https_waits_for_a_stalled_node(cluster):
     """Clients connect one by one until the workers make one wait. They keep their connections to the end."""
     node = cluster.followers()[0]
@@ -140,6 +141,7 @@ def test_burst_over_https_waits_for_a_stalled_node(cluster):
         assert Counter(map(read_status, connections)) == {200: BURST}
 
 
+@pytest.mark.nightly
 def test_client_waits_while_another_program_has_too_many_descriptors_in_transit(cluster, tmp_path):
     node = cluster.leader()
     command = as_user(tmp_path, sys.executable, "-c", HOLD_DESCRIPTORS_IN_TRANSIT)

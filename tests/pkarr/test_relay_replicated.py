@@ -180,6 +180,7 @@ def test_watch_is_exactly_once_across_node_kills(cluster):
     assert texts(cluster.node(1).dig(packet.name()))
 
 
+@pytest.mark.nightly
 def test_peers_are_discovered_once_the_pkarr_relay_is_back(single, tmp_path):
     (relay,) = single
     iroh = {"ENABLE_PKARR": "true", "ENABLE_PKARR_DHT": "false", "PKARR_REPUBLISH_DELAY_SECS": "1"}

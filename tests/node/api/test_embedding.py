@@ -16,6 +16,7 @@ from tests.support.e2e.clients import HOST, dns_query, http_request, sign, texts
 from tests.support.e2e.cluster import COOKIE, environment_without_aspen
 from tests.support.e2e.ports import free_port
 from tests.support.e2e.processes import children, dns_workers
+from tests.support.tiers import matrix
 
 pytestmark = pytest.mark.slow
 
@@ -61,6 +62,6 @@ def run_example(example):
     assert "initial_sync_complete" not in done.stdout, "the log is kept out of the results"
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=[path.stem for path in EXAMPLES])
+@pytest.mark.parametrize("example", matrix(EXAMPLES, in_ci=EXAMPLES[:1]), ids=lambda path: path.stem)
 def test_example(example):
     run_example(example)

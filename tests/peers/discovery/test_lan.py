@@ -55,6 +55,7 @@ def test_rfc6762_6_2_mdns_announces_the_address_of_each_link(lab, lan):
         assert not any(secret in frame or secret.hex().encode() in frame for frame in frames)
 
 
+@pytest.mark.nightly
 def test_same_machine_manual_peers_on_loopback(lab):
     """The machine has no network interface other than loopback."""
     machine = lab.host("machine")
@@ -79,6 +80,7 @@ def test_air_gapped_cluster_sends_nothing_outside_the_lan(lab, lan):
     assert destinations <= {node.on.address for node in nodes}
 
 
+@pytest.mark.nightly
 def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan):
     def roles(node) -> list[str]:
         return sorted(member["role"] for member in (node.status() or {"members": []})["members"])
@@ -108,6 +110,7 @@ def test_auto_cluster_forms_adds_a_learner_and_survives_a_full_restart(lab, lan)
     assert identities() == before
 
 
+@pytest.mark.nightly
 def test_containers_are_recreated_with_new_addresses(lab, lan):
     """The platform keeps host names current. There is no multicast, and no address is configured."""
     names = {f"aspen-{i}.aspen": f"10.9.0.{i + 1}" for i in range(3)}
@@ -129,6 +132,7 @@ def test_containers_are_recreated_with_new_addresses(lab, lan):
     )
 
 
+@pytest.mark.nightly
 def test_cluster_reconnects_after_address_changes(lab, lan):
     nodes = on_lan(lab, lan, 3, **QUIET)
     bootstrap_cluster(nodes)

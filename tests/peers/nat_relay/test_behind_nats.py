@@ -70,6 +70,7 @@ def test_cluster_forms_through_a_nat_relay_that_sees_no_plaintext(lab, internet,
         assert secret not in everything
 
 
+@pytest.mark.nightly
 def test_path_switches_between_direct_and_relayed_with_the_firewall(lab, internet, relay_host):
     one, two = (lab.host(f"h{i}").plug(internet, f"203.0.113.{i}/24").node(i, **RELAYED) for i in (1, 2))
     start_relay(relay_host, one.cookie)
@@ -82,6 +83,7 @@ def test_path_switches_between_direct_and_relayed_with_the_firewall(lab, interne
         put(one, path, two)
 
 
+@pytest.mark.nightly
 def test_hole_punching_through_port_preserving_nats(lab, internet, relay_host):
     """Each node learns its public address from the NAT relay and gossips it, then both dial."""
     one, two = (behind_nat(lab, i, internet, random_ports=False).node(i, **RELAYED) for i in (1, 2))
@@ -91,6 +93,7 @@ def test_hole_punching_through_port_preserving_nats(lab, internet, relay_host):
     put(two, "through-both-nats", one)
 
 
+@pytest.mark.nightly
 def test_public_node_is_discovered_as_nat_relay(lab, internet):
     """Nodes learn of its `/relay` by gossip, and use it only for peers that they cannot reach directly."""
     three = lab.host("public").plug(internet, "203.0.113.3/24").node(3, ASPEN_IROH_RELAY_SERVER="true")
@@ -102,6 +105,7 @@ def test_public_node_is_discovered_as_nat_relay(lab, internet):
     put(two, "by-the-built-in-relay", one, three)
 
 
+@pytest.mark.nightly
 def test_multi_region_discovery_through_one_public_node(lab, internet):
     """As in docs/how-to/discovery.md, node 1 is the public DNS server, pkarr relay and NAT relay."""
     public = lab.host("public").plug(internet, "203.0.113.1/24")
@@ -131,6 +135,7 @@ def test_multi_region_discovery_through_one_public_node(lab, internet):
     wait_until(lambda: public.http(8080, "GET", packet).status == 200, "node 3 has published itself", 60)
 
 
+@pytest.mark.nightly
 def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
     """The learner starts without a network. It never campaigns, so only gossip makes it dial again."""
     leader = lab.host("one").plug(internet, "203.0.113.1/24").node(1, **QUIET)
@@ -162,6 +167,7 @@ def test_learner_behind_a_nat_catches_up_on_a_newer_membership(lab, internet):
     wait_until(lambda: members() == {1, 2, 3, 4}, "the learner has caught up", 90)
 
 
+@pytest.mark.nightly
 def test_writes_fall_back_to_quic_while_tcp_is_blocked(lab):
     def by_tcp() -> int:
         peers = [peer for node in nodes for peer in node.known_peers().values()]

@@ -1,6 +1,6 @@
 """Follows docs/how-to/failover.md with real servers, while a client validates every answer.
 
-Most tests check at short intervals. The nightly tier runs them all with the default settings, and also
+CI checks at short intervals. The gate repeats those tests with the default settings, and also
 switches PostgreSQL over and checks 500 dead addresses. Pass `-s` to see the measurements.
 """
 
@@ -23,7 +23,7 @@ from tests.support.lab.lab import HostNode, Lab
 from tests.support.lab.signed_zone import KNOT, NODES, RESOLVERS, Observer, SignedZoneLab
 from tests.support.programs import require
 from tests.support.raft_timings import QUICK_ELECTIONS
-from tests.support.tiers import RUN, scaled
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -31,7 +31,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.root]
 WWW = "www.example.com"
 SHORT_INTERVALS = "--every 2s --timeout 2s --failures 1 --successes 1 --dns-ttl 0"
 """The timeout is the default one. With a much shorter one, healthy servers fail on a busy machine."""
-FAILURES = scaled(1, large=3)
 
 
 def votes(node: HostNode, service: str) -> dict[str, dict]:
@@ -50,7 +49,9 @@ class Site:
     """The guide's web site, on two servers and a backup."""
 
     def __init__(self, lab: Lab, *, has_defaults: bool) -> None:
+        self.has_defaults = has_defaults
         self.intervals = "" if has_defaults else SHORT_INTERVALS
+        self.failures_needed = 3 if has_defaults else 1
         certificate = make_certificate(lab.base, WWW)
         timings = {} if has_defaults else QUICK_ELECTIONS
         self.world = SignedZoneLab(lab, SSL_CERT_FILE=str(certificate), **timings)
@@ -83,10 +84,10 @@ class Site:
         return self.world.wait_addresses(WWW, [server.address for server in servers], at)
 
 
-@pytest.fixture(scope="module")
-def shared_site(tmp_path_factory):
+@pytest.fixture(scope="module", params=matrix(["short", "default"], in_ci=["short"]))
+def shared_site(request, tmp_path_factory):
     with closing(Lab(tmp_path_factory.mktemp("failover"))) as lab:
-        yield Site(lab, has_defaults=RUN.is_nightly)
+        yield Site(lab, has_defaults=request.param == "default")
 
 
 @pytest.fixture
@@ -142,7 +143,7 @@ def test_web_site_fails_over(request, site):
     assert seen.failures == []
     assert re.search(r"^198\.51\.100\.11\s+no\s", shown, re.MULTILINE)
     assert set(re.findall(r"incremental validation (\w+)", world.knot_log())) == {"successful"}
-    if RUN.is_nightly:
+    if site.has_defaults:
         assert max(delays_s.values()) < int(re.search(r"caches within (\d+) s", printed)[1])
 
 
@@ -175,7 +176,7 @@ def test_answers_stay_without_a_quorum(checked_site):
             if node is not survivor:
                 node.kill()
         site.first.answer_503()
-        enough = site.first.requests_from(survivor.on) + 2 * FAILURES
+        enough = site.first.requests_from(survivor.on) + 2 * site.failures_needed
         wait_until(lambda: site.first.requests_from(survivor.on) >= enough, "the survivor sees failures", 90)
         replies = [world.ask(server, WWW) for server in (survivor.on.address, KNOT, *RESOLVERS)]
         world.restart_nodes()
@@ -184,6 +185,7 @@ def test_answers_stay_without_a_quorum(checked_site):
     assert seen.failures == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("fault", ["refuses", "drops"])
 def test_dead_address_leaves_within_20_seconds(lab, fault):
     site = Site(lab, has_defaults=True)

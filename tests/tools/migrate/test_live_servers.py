@@ -40,6 +40,7 @@ PROGRAMS = ("named", "named-compilezone", "pdns_server", "nsd", "unbound", "knot
 HOSTS = scaled(20, large=20_000)
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.root,
     needs(*PROGRAMS),
     pytest.mark.skipif(not SCHEMA.exists(), reason="needs pdns-backend-sqlite3"),

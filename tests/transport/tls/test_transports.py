@@ -126,6 +126,7 @@ def test_a_cluster_gets_one_certificate_by_acme(tmp_path):
             assert served_certificate(ports[-1]) == issued
 
 
+@pytest.mark.nightly
 @needs_pebble
 def test_members_with_different_names_share_a_certificate(tmp_path):
     cluster = Cluster(tmp_path, 2)
@@ -143,6 +144,7 @@ def test_members_with_different_names_share_a_certificate(tmp_path):
             wait_until(lambda: names() == {"localhost", "127.0.0.1"}, "the certificate covers both names", 60)
 
 
+@pytest.mark.nightly
 @needs_pebble
 def test_port_443_is_enough_for_acme(tmp_path):
     """With TLS-ALPN-01 (RFC 8737), the CA connects to the HTTPS listener."""
@@ -154,6 +156,7 @@ def test_port_443_is_enough_for_acme(tmp_path):
             wait_until(lambda: is_issued(port), "the node serves the certificate", 60)
 
 
+@pytest.mark.nightly
 @needs_pebble
 def test_dns_01_issues_a_wildcard_certificate(tmp_path):
     """The CA queries the cluster for the challenge records (RFC 8555 §8.4), which are then removed."""

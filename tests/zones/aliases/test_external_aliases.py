@@ -18,7 +18,7 @@ from tests.support.tiers import scaled
 from tests.support.waiting import wait_until
 from tests.zones.aliases.hosting import HOSTING, RESOLVER, HostingLab
 
-pytestmark = [pytest.mark.slow, pytest.mark.root]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.root]
 
 LIMITS = {
     "ALIAS_CHECK_MS": scaled(250, large=1_000),

@@ -120,6 +120,7 @@ def test_keys_survive_worker_loss_secret_rotation_and_restart(tmp_path):
         assert not any(text in node.log() for text in (COOKIE, NEW_COOKIE))
 
 
+@pytest.mark.nightly
 def test_online_signing_is_enabled_and_disabled(single):
     node = single.leader()
     www = {"name": "www", "type": "A", "ttl": 60, "data": ["192.0.2.1"]}
@@ -152,6 +153,7 @@ def enter_shifted(hours: int) -> None:
     with_limits(DNSSEC_FIRST_SCAN_MS=1_000, DNSSEC_ROLLOVER_MS=10_000)()
 
 
+@pytest.mark.nightly
 def test_rollover_survives_leader_failures(tmp_path):
     """The leader is killed at every stage, and the clocks are shifted to skip the waiting periods."""
 
@@ -205,6 +207,7 @@ def test_rollover_survives_leader_failures(tmp_path):
         cluster.wait_same_state()
 
 
+@pytest.mark.nightly
 def test_all_nodes_report_a_bogus_origin(tmp_path):
     def reports_bogus(node: NodeProcess) -> bool:
         return ORIGIN in str(node.request("GET", "/healthz").json["reasons"])

@@ -236,6 +236,7 @@ async def test_after_migration(scene):
     await scene.live()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", matrix(KINDS[:3], in_ci=["KSK"]))
 async def test_with_another_provider(scene):
     """The other provider's operator copies our new keys after a day (RFC 8901 §6.2)."""
@@ -267,6 +268,7 @@ async def test_with_another_provider(scene):
     await scene.live(operate)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", matrix(KINDS, in_ci=["13 to 15"]))
 async def test_with_secondaries_that_miss_notify(scene):
     """One secondary polls every REFRESH. The other is disconnected for two days at a time."""
@@ -289,6 +291,7 @@ async def test_with_secondaries_that_miss_notify(scene):
     await scene.live(refresh)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", matrix(KINDS, in_ci=["CSK"]))
 async def test_forced_unsigning(scene):
     """The parent zone is in the same cluster and has a DS."""

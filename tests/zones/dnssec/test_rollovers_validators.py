@@ -22,6 +22,7 @@ from tests.support.dns.rollover_model import leader as leader
 from tests.support.dns.signed_world import ZONE
 from tests.support.dns.validators import delv, resolved, strict_unbound, stub
 from tests.support.e2e.secondaries import HOST, Bind, Nsd, ValidatingKnot, contents_at
+from tests.support.tiers import matrix
 
 pytestmark = pytest.mark.both_loops
 
@@ -29,12 +30,13 @@ QUESTIONS = [(f"h0.{ZONE}", "A", "NOERROR", 1), (f"h0.{ZONE}", "TXT", "NOERROR",
 QUESTIONS += [(f"nope.{ZONE}", "A", "NXDOMAIN", 0)]
 AT_THE_APEX = [(ZONE, rrtype, "NOERROR", 1) for rrtype in ("SOA", "DNSKEY", "CDS")]
 KINDS = ["CSK", "KSK and ZSK", "CSK to KSK and ZSK", "13 to 15"]
+RESOLVED = [*((kind, "nsec") for kind in KINDS), ("13 to 15", "nsec3")]
 SECONDARIES = [(ValidatingKnot, kind) for kind in (*KINDS, "KSK and ZSK to CSK")]
 SECONDARIES += [(Nsd, "CSK"), (Bind, "CSK")]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "denial"), [*((kind, "nsec") for kind in KINDS), ("13 to 15", "nsec3")])
+@pytest.mark.parametrize(("kind", "denial"), matrix(RESOLVED, in_ci=[("13 to 15", "nsec3")]))
 async def test_resolvers_validate_at_each_stage(kind, denial, leader, tmp_path):
     leader.denial = denial
     folders = []
@@ -60,7 +62,7 @@ async def test_resolvers_validate_at_each_stage(kind, denial, leader, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("server", "kind"), SECONDARIES)
+@pytest.mark.parametrize(("server", "kind"), matrix(SECONDARIES, in_ci=[(ValidatingKnot, "CSK")]))
 async def test_secondary_receives_each_version_by_ixfr(server, kind, leader, tmp_path):
     before, change, _ = ROLLOVERS[kind]
     leader.configure(transfer_acl=(HOST,))

@@ -56,6 +56,7 @@ ACME_OPTIONS = {
 ACME_SETTINGS = "PDNS_POLLING_INTERVAL=0 TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS= TLDEXTRACT_CACHE_PATH=."
 
 
+@pytest.mark.nightly
 @needs_pebble
 @pytest.mark.parametrize("program", [pytest.param(each, marks=needs(each)) for each in ACME_OPTIONS])
 def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
@@ -127,6 +128,7 @@ def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_pa
     assert zone_log(node, zone).count("token octodns") == 2
 
 
+@pytest.mark.nightly
 @needs("octodns-sync")
 def test_octodns_converges_on_a_variant(request, single_node, tmp_path):
     ((settings,),) = blocks_for(request).values()
@@ -168,6 +170,7 @@ resolver.nameservers = ["127.0.0.1"]
 """
 
 
+@pytest.mark.nightly
 @needs("lexicon")
 def test_lexicon_manages_a_long_txt_record(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()
@@ -194,6 +197,7 @@ def test_lexicon_manages_a_long_txt_record(request, cluster, tmp_path):
     assert answer(cluster, name, "TXT") == []
 
 
+@pytest.mark.nightly
 @needs("external-dns")
 def test_external_dns_adds_and_removes_its_records(request, cluster, tmp_path):
     ((create_token, script),) = blocks_for(request).values()

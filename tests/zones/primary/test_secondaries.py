@@ -121,6 +121,7 @@ def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(prima
     assert (after["serial"] > before["serial"], after["ds"]) == (True, before["ds"])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("hosts", [100])
 def test_secondaries_follow_an_nsec3_zone_and_its_switches(primary, stack, tmp_path):
     def secure(*options: str) -> int:
@@ -144,6 +145,7 @@ def test_secondaries_follow_an_nsec3_zone_and_its_switches(primary, stack, tmp_p
     assert "validation failed" not in secondaries[0].log()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("hosts", [20])
 def test_zone_signed_by_bind_is_migrated(primary, stack, tmp_path):
     """Import the zone presigned, then take over its keys. A Knot secondary validates every version."""
@@ -206,6 +208,7 @@ class CuttingProxy(socketserver.ThreadingTCPServer):
                     return
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("kind", "hosts"), [(Knot, 100), (Nsd, 100)])
 def test_interrupted_transfer_leaves_the_secondary_intact(kind, primary, stack, tmp_path):
     """After a partial IXFR, the secondary keeps serving the old version and catches up later."""

@@ -111,6 +111,7 @@ def lego(node: NodeProcess, pebble: Pebble, secret: str, folder: Path) -> tuple[
     }
 
 
+@pytest.mark.nightly
 @needs_pebble
 @pytest.mark.parametrize("client", [certbot, lego])
 def test_an_acme_client_gets_a_certificate(primary_node, tmp_path, client):
@@ -126,6 +127,7 @@ def test_an_acme_client_gets_a_certificate(primary_node, tmp_path, client):
 # --- other Python and Debian programs -----------------------------------------------------------
 
 
+@pytest.mark.nightly
 @needs("octodns-sync")
 def test_octodns_brings_a_zone_up_to_date(primary_node, tmp_path):
     server = {
@@ -163,6 +165,7 @@ def test_octodns_brings_a_zone_up_to_date(primary_node, tmp_path):
     } <= set(aspen(primary_node, "record", "list", ZONE).splitlines())
 
 
+@pytest.mark.nightly
 @needs("ansible")
 def test_ansible_sets_a_record_once(primary_node, tmp_path):
     arguments = {"server": "127.0.0.1", "port": primary_node.dns_port, "zone": ZONE, "record": "www"}
@@ -175,6 +178,7 @@ def test_ansible_sets_a_record_once(primary_node, tmp_path):
     assert texts(primary_node.dig(f"www.{ZONE}.", "A"), "A") == arguments["value"]
 
 
+@pytest.mark.nightly
 @needs("kea-dhcp-ddns")
 def test_kea_registers_a_lease(primary_node, tmp_path):
     host = f"host.{ZONE}."
@@ -210,6 +214,7 @@ def test_kea_registers_a_lease(primary_node, tmp_path):
 MIEKG = Path(__file__).parents[3] / "build" / "miekg"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not MIEKG.exists(), reason="go build -C tests/zones/primary/miekg -o $PWD/build/miekg")
 def test_miekg_dns_client_can_transfer_and_update(primary_node):
     """external-dns and cert-manager use miekg/dns, for zone transfers and signed updates."""

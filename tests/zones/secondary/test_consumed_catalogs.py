@@ -9,6 +9,7 @@ from tests.support.cli.documented import blocks_for, run
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 from tests.zones.secondary.catalog_producers import BindProducer, KnotProducer
 
@@ -45,7 +46,7 @@ def expire_at(port: int) -> int:
     return int.from_bytes(option.to_wire())
 
 
-@pytest.mark.parametrize("producer_class", [KnotProducer, BindProducer])
+@pytest.mark.parametrize("producer_class", matrix([KnotProducer, BindProducer], in_ci=[KnotProducer]))
 def test_members_follow_the_catalog(producer_class, cluster, follower, tmp_path):
     with producer_class(tmp_path, notified=[each.dns_port for each in cluster]) as producer:
         producer.produce([FIRST, SECOND])

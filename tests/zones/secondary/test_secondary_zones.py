@@ -16,7 +16,7 @@ from tests.support.e2e.clients import Answer, dns_query, texts
 from tests.support.e2e.cluster import NodeProcess
 from tests.support.e2e.secondaries import CATALOG, HOST, KEY_ARGUMENT, Bind, Knot, Nsd, contents_at, serial_at
 from tests.support.e2e.zone_primary import KEY_NAME, ZONE
-from tests.support.tiers import scaled
+from tests.support.tiers import matrix, scaled
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -53,7 +53,8 @@ def keyed_node(single):
 
 
 @pytest.mark.parametrize(
-    ("server_class", "hosts"), [(Bind, 2_000), (Knot, scaled(5_000, large=20_000)), (Nsd, 2_000)]
+    ("server_class", "hosts"),
+    matrix([(Bind, 2_000), (Knot, scaled(5_000, large=20_000)), (Nsd, 2_000)], in_ci=[(Nsd, 2_000)]),
 )
 def test_large_zone_is_imported_by_transfer(server_class, hosts, keyed_node, tmp_path):
     def import_from(address: str) -> Answer:
@@ -76,7 +77,7 @@ def test_large_zone_is_imported_by_transfer(server_class, hosts, keyed_node, tmp
         assert call(keyed_node, "DELETE").status == 200
 
 
-@pytest.mark.parametrize("server_class", [Bind, Knot, Nsd])
+@pytest.mark.parametrize("server_class", matrix([Bind, Knot, Nsd], in_ci=[Bind]))
 def test_secondary_zone_stays_in_sync_across_a_failover(cluster, server_class, tmp_path):
     def wait_for_serial(serial: int) -> None:
         wait_until(
@@ -130,7 +131,10 @@ def denial(port: int, name: str) -> set[str]:
     return {line.lower() for rrset in answer.authority for line in rrset.to_text().splitlines()}
 
 
-@pytest.mark.parametrize("server_class", [others.SigningBind, others.SigningKnot, others.HashingKnot])
+@pytest.mark.parametrize(
+    "server_class",
+    matrix([others.SigningBind, others.SigningKnot, others.HashingKnot], in_ci=[others.SigningKnot]),
+)
 def test_signed_secondary_zone_keeps_its_signatures(server_class, keyed_node, tmp_path):
     """A signing primary manages its own serial, so the test compares contents instead."""
 
@@ -166,7 +170,8 @@ def test_signed_secondary_zone_keeps_its_signatures(server_class, keyed_node, tm
 
 
 @pytest.mark.parametrize(
-    "server_class", [Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns]
+    "server_class",
+    matrix([Bind, others.CatalogKnot, others.CatalogNsd, others.CatalogPowerDns], in_ci=[others.CatalogKnot]),
 )
 def test_secondary_discovers_zones_from_the_catalog(server_class, keyed_node, tmp_path):
     def create(name: str, text: str) -> None:
