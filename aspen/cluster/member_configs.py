@@ -49,7 +49,6 @@ def member_config(config: ClusterBootstrapConfig) -> MemberConfig:
         max_packets=pkarr.max_packets,
         max_mib=pkarr.max_mib,
         allowed_keys=tuple(pkarr.allowed_keys[:_MEMBER_CONFIG_ITEMS]),
-        delegates_origins=True,
     )
 
 

@@ -232,7 +232,7 @@ def _refuse_risky_removal(members: Sequence[MemberStatus], removed: set[int]) ->
     if risk := removal_risk(msgspec.to_builtins(members), removed):
         reason = (
             f"{risk} Nothing was changed. To proceed, as long as a quorum remains, set `force` in the "
-            "request, or run the command with --yes in this node's version of `aspen`"
+            "request, or run the command with --yes"
         )
         raise errors.HttpError(409, NEEDS_FORCE, reason)
 

@@ -18,7 +18,3 @@ class Submitter(Proposer, Protocol):
     def when_readable(self, consistency: Consistency) -> Eventual[None]:
         """Like `barrier`."""
         ...
-
-    def has_level(self, level: int) -> bool:
-        """Return True if the cluster is known to have a feature level."""
-        ...

@@ -40,7 +40,6 @@ from aspen.state.kv import commands
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import KvSlice, LmdbKv
 from aspen.state.kv.validation import may_share, validate_kv_command
-from aspen.state.level import LEVELS
 from aspen.state.ports import Consistency, unwrap_kv
 
 # Such writes are batched until the previous batch has been applied, but for at most this long.
@@ -48,7 +47,6 @@ _KV_ENTRY_WAIT_MS: Final = 10
 
 REVISION_HEADER: Final = "Aspen-Revision"
 _IDEMPOTENCY_KEY: Final = kv.IDEMPOTENCY_KEY.name
-_BATCH_LEVEL: Final = LEVELS[commands.KvBatch]
 _EncodedSlice = tuple[KvSlice, bytes]
 """A slice of a scan, and its entries as comma-separated JSON objects."""
 
@@ -320,7 +318,7 @@ class KvRoutes:
         whole = command if key is None else commands.KvOnce(key.encode("utf-8", "surrogateescape"), command)
         size_bytes = validate_kv_command(whole) + result_bytes
         is_small = size_bytes <= limits.KV_SHARED_WRITE_BYTES and _has_few_keys(command)
-        if is_small and may_share(whole) and self.proposer.has_level(_BATCH_LEVEL):
+        if is_small and may_share(whole):
             return self._batcher.add(whole, call.trace)
         return then(call.reserve_memory(result_bytes), lambda _: self.proposer.submit(whole, call.trace))
 

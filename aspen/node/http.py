@@ -89,7 +89,6 @@ class Http(Part):
             node.now_s,
             config.sso.sign_out_url,
             self.server.guard.is_admin_token,
-            node.cluster_proposer.require_level,
         )
         self.server.guard.find_scoped_token = self._tokens.find
         self.server.guard.find_relay_token = self._tokens.find_for_relay

@@ -93,9 +93,7 @@ class Plans(Part):
         node = self.node
         settings = overlay.settings
         is_admin_token = self._http.guard.is_admin_token
-        tokens = Tokens(
-            overlay, settings, node.now_s, None, is_admin_token, node.cluster_proposer.require_level
-        )
+        tokens = Tokens(overlay, settings, node.now_s, None, is_admin_token)
         tokens.add_routes(overlay.router)
         Grants(overlay, settings, node.config.sso).add_routes(overlay.router)
         store = CheckStore(settings, LmdbKv(settings.store))

@@ -10,7 +10,7 @@ A request with an `Aspen-Owner` header can't replace or remove an instance that 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -45,7 +45,6 @@ from aspen.state.kv import commands
 from aspen.state.kv.commands import build_precondition
 from aspen.state.kv.leases import KvLease, LmdbLeases
 from aspen.state.kv.reader import LmdbKv, prefix_range
-from aspen.state.level import SERVICE_NAMES_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_kv
 
 # The HTTP API caches encoded responses for this many services, and for this many filters per service.
@@ -75,7 +74,6 @@ class ServiceRoutes:
         hub: WatchHub,
         managed: ManagedKeys,
         stall_guard: StallGuard,
-        require_level: Callable[[int], Awaitable[None]],
         monotonic_ms: Callable[[], int],
         wall_ms: Callable[[], int],
     ) -> None:
@@ -86,7 +84,6 @@ class ServiceRoutes:
         self._hub = hub
         self._managed = managed
         self._stall_guard = stall_guard
-        self._require_level = require_level
         self._monotonic_ms = monotonic_ms
         self._wall_ms = wall_ms
         self._cache: dict[bytes, tuple[int, _CachedInstances]] = {}
@@ -181,8 +178,6 @@ class ServiceRoutes:
         owner = _parse_owner(call.request)
         standby = _parse_standby(call.request, owner)
         fields = msgspec.structs.asdict(registry.validate_instance(body))
-        if not all(map(registry.is_label, (service, instance_id, *fields["tags"]))):
-            await self._require_level(SERVICE_NAMES_LEVEL)
         value = msgspec.json.encode(registry.OwnedInstance(**fields, owner=owner))
         lease, revision = await self._renew(key, value, ttl_ms)
         if not lease:  # There was no identical registration to renew.

@@ -39,8 +39,8 @@ class MemberConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_packets: int
     max_mib: int
     allowed_keys: tuple[str, ...]
-    delegates_origins: bool = False
-    """False in version 0.5.0, which would remove the delegation of an origin that has no zone."""
+    delegates_origins: bool = True
+    """Only version 0.6.0 reads this. It delegates no new origin unless every member has published True."""
 
     @property
     def served_origins(self) -> frozenset[bytes]:

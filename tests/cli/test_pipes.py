@@ -35,14 +35,11 @@ def test_members_are_up_or_down(node):
     assert [row[4] for row in rows] == ["state", "up", "diverged", "down"]
 
 
-@pytest.mark.parametrize(
-    "states", [("in_sync", "no_hash_yet", "down"), ("alike", "silent", "silent")], ids=["current", "0.5.0"]
-)
-def test_members_are_in_sync(node, states):
+def test_members_are_in_sync(node):
     members = [
-        {"node_id": 1, "state": states[0], "hash": "ab", "reached": True},
-        {"node_id": 2, "state": states[1], "hash": None, "reached": True},
-        {"node_id": 3, "state": states[2], "hash": None, "reached": False},
+        {"node_id": 1, "state": "in_sync", "hash": "ab", "reached": True},
+        {"node_id": 2, "state": "no_hash_yet", "hash": None, "reached": True},
+        {"node_id": 3, "state": "down", "hash": None, "reached": False},
     ]
     node.check = {"index": 7, "consistent": False, "members": members}
     rows = piped("cluster", "check", "--timeout", "1ms", code=Exit.UNAVAILABLE, says="state at index 7")

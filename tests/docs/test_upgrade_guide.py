@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from aspen.state.level import LEVEL
+from aspen.state.level import BASE_LEVEL, LEVEL
 from tests.support.cli.documented import ROOT, blocks_for, fill_placeholders
 from tests.support.packaging.booted import (
     SYSTEM_PYTHON,
@@ -113,6 +113,7 @@ def site(tmp_path) -> Iterator[Site]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.root
 def test_upgrade_and_both_ways_back(request, site):
     prepare, upgrade, check, roll_back, move_aside, restore = blocks_for(request)[PAGE]
@@ -141,14 +142,20 @@ def test_upgrade_and_both_ways_back(request, site):
     site.run(check)
     site.run("aspen record set www.example.org TXT upgraded")
 
-    # It is now too late to roll back.
+    # Rolling back is still possible unless the feature level has risen.
     site.run(f"""
         systemctl stop aspen {OTHERS}
         rm -r {PROGRAM}
         mv /srv/old-program {PROGRAM}
         systemctl start --no-block aspen
     """)
-    site.wait_logged(f"this cluster is at feature level {LEVEL}")
+    if PREVIOUS_RELEASE.level < LEVEL:
+        site.wait_logged(f"this cluster is at feature level {LEVEL}")
+    else:
+        site.run(f"systemctl start aspen {OTHERS}")
+        site.wait_for_voters(old=3)
+        site.wait_served("upgraded")
+        site.run(f"systemctl stop {OTHERS}")
 
     site.run(move_aside)  # The instances have their data below the same directory.
     site.run(restore)
@@ -185,4 +192,12 @@ def test_table_of_versions_matches_the_releases():
     documented = {(name, int(level), int(schema)) for name, level, schema in rows}
     assert documented >= {(each.name, each.level, each.schema) for each in RELEASES if "." in each.name}
     assert max(level for _, level, _ in documented) == LEVEL
-    assert all(f"`{each.commit[:7]}`" in LEVELS_PAGE for each in RELEASES if "." in each.name)
+
+
+def test_guide_names_the_previous_release_and_both_levels():
+    guide = " ".join((ROOT / "docs" / PAGE).read_text("utf-8").split())
+    assert f"from {PREVIOUS_RELEASE} to this version" in guide
+    assert f"works as long as `aspen cluster status` shows feature level {PREVIOUS_RELEASE.level}." in guide
+    assert f"should be at feature level {LEVEL}," in guide
+    assert ("doesn't raise the [feature level]" in guide) == (PREVIOUS_RELEASE.level == LEVEL)
+    assert f"only in a cluster at level {BASE_LEVEL} or higher" in LEVELS_PAGE

@@ -9,7 +9,6 @@ import pytest
 
 from aspen.base.limits import KV_BATCH_COMMANDS, KV_SHARED_WRITE_BYTES, KV_SHARED_WRITE_KEYS
 from aspen.state.kv.commands import KvBatch, KvSet
-from aspen.state.level import LEVELS
 from tests.support.http.http_fakes import Answer, Connection
 from tests.support.http.node_helpers import set_keys
 from tests.support.http.pkarr_helpers import send_together
@@ -164,12 +163,6 @@ async def test_write_of_a_closed_client_is_dropped_from_its_batch(node):
     await eventually(lambda: node.connections == 2)
     assert sorted(type(command).__name__ for command in node.commands) == ["KvBatch", "KvSet"]
     assert (await read(node, "gone")).status == 404
-
-
-async def test_nothing_is_shared_below_the_level_of_batches(node, monkeypatch):
-    monkeypatch.setattr(node.node.proposer.level_gate, "has", lambda level: level < LEVELS[KvBatch])
-    responses, entries = await write_together(node, *(request(f"PUT /v1/kv/{key}") for key in "abc"))
-    assert ({response.json["revision"] for response in responses}, entries) == ({1, 2, 3}, 3)
 
 
 async def test_many_of_the_largest_shared_writes_are_split_into_valid_entries(node):

@@ -1,4 +1,4 @@
-"""A node answers the requests of 0.5.0 with frames that 0.5.0 reads."""
+"""A node answers the requests of the previous release with frames that it can read."""
 
 from types import SimpleNamespace
 

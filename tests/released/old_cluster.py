@@ -83,7 +83,7 @@ def signed_reply(node: NodeProcess, name: str, zone: str, rrtype: str) -> dns.me
 
 
 def with_current_names(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Rename the field `way`, which releases send in place of `source` or beside it."""
+    """Rename the field `way`, which releases up to 0.5.0 send in place of `source` or beside it."""
     return [
         {"source": entry.get("way")} | {name: value for name, value in entry.items() if name != "way"}
         for entry in entries

@@ -10,6 +10,7 @@ from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import Cluster, NodeProcess, environment_without_aspen, running, started
 from tests.support.e2e.forked import ASPEN
 from tests.support.releases import PREVIOUS_RELEASE
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -70,7 +71,7 @@ def test_lock_service_and_counter_survive_a_rolling_upgrade(tmp_path):
                 program.kill()
 
 
-@pytest.mark.parametrize("upgraded", ["nodes", "client"])
+@pytest.mark.parametrize("upgraded", matrix(["nodes", "client"], in_ci=["client"]))
 def test_healthy_member_is_not_removed_in_place_of_a_dead_one(tmp_path, upgraded):
     cluster = Cluster(tmp_path, 4, workers=0)
     for node in cluster:

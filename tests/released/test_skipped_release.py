@@ -5,7 +5,7 @@ import pytest
 from aspen.state.level import BASE_LEVEL
 from tests.support.e2e.cluster import Cluster, started, wait_settled
 from tests.support.e2e.forked import run_aspen
-from tests.support.releases import last_release_below
+from tests.support.releases import PREVIOUS_RELEASE, last_release_below
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -60,6 +60,7 @@ def assert_read_only(node, old_nodes):
     assert node.request("GET", "/v1/zones/old.example").status == 200
 
 
+@pytest.mark.nightly
 def test_node_by_node_stops_writes_on_upgraded_nodes_until_the_last_one(cluster):
     first, second, third = cluster
     restart(first)
@@ -85,7 +86,12 @@ def test_node_by_node_stops_writes_on_upgraded_nodes_until_the_last_one(cluster)
 
 
 def test_all_at_once_needs_only_a_majority(cluster):
+    """One member has already been upgraded to the previous release, which hasn't raised the level."""
     first, second, third = cluster
+    restart(first, PREVIOUS_RELEASE.tree())
+    wait_writable(first)
+    assert first.status_field("feature_level") == RELEASE.level
+
     for node in cluster:
         assert node.stop() == 0
         node.tree = None
@@ -95,3 +101,20 @@ def test_all_at_once_needs_only_a_majority(cluster):
     third.start()
     wait_writable(third)
     cluster.wait_same_state()
+
+
+@pytest.mark.nightly
+def test_upgraded_leader_raises_the_level_that_a_dead_member_has_held_back(cluster):
+    first, second, dead = cluster
+    assert dead.stop() == 0
+    for node in (first, second):
+        restart(node, PREVIOUS_RELEASE.tree())
+        wait_writable(first, second)
+    assert first.status_field("feature_level") == RELEASE.level
+
+    restart(first)
+    leader = cluster.leader()
+    if leader is not first:
+        assert write(first).json["error"] == "level_too_low"
+        leader.cli_json("cluster", "transfer-leader", str(first.node_id))
+    wait_writable(first, second)

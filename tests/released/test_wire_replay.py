@@ -170,7 +170,7 @@ def has_worker(node: NodeProcess) -> bool:
 @pytest.mark.parametrize(
     ("workers", "has_token", "protocols", "cases"),
     [
-        pytest.param(0, True, ["HTTP", "HTTPS", "HTTP/2"], CASES, id="alone"),
+        pytest.param(0, True, ["HTTP", "HTTPS", "HTTP/2"], CASES, id="alone", marks=pytest.mark.nightly),
         pytest.param(1, True, ["HTTP", "HTTPS", "HTTP/2"], CASES, id="worker"),
         pytest.param(0, False, ["HTTP"], ACCESS + HOSTS, id="tokenless"),
     ],

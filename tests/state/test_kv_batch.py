@@ -6,7 +6,6 @@ from aspen.base import limits
 from aspen.state.commands import Rejected, encode_command
 from aspen.state.kv import commands as kv
 from aspen.state.kv.validation import may_share
-from aspen.state.level import BASE_LEVEL, required_level
 from aspen.state.state_hash import hash_state
 from tests.support.state.golden_log import Dice
 from tests.support.state.state_member import Member
@@ -68,7 +67,3 @@ def test_largest_batch_fits_into_a_log_entry():
     batch = kv.KvBatch(limits.KV_BATCH_COMMANDS * (once,))
     assert isinstance(Member().apply(batch), kv.KvBatchResult)
     assert len(encode_command(batch)) < 0.9 * limits.RAFT_ENTRY_BYTES
-
-
-def test_only_a_batch_needs_level_11():
-    assert (required_level(PUT), required_level(kv.KvBatch((PUT,)))) == (BASE_LEVEL, 11)

@@ -18,7 +18,7 @@ from aspen.state.commands import Command
 from aspen.state.level import FIRST_LEVEL, LEVEL, LEVELS
 from aspen.state.state_hash import hash_state
 from tests.state.golden import UNRELEASED, read_digests
-from tests.support.releases import PREVIOUS_RELEASE, RELEASES, releases_with
+from tests.support.releases import PREVIOUS_RELEASE, releases_with
 from tests.support.state.golden_log import WORKLOADS, Log, tag_of
 from tests.support.state.workloads_random import mixed_commands
 
@@ -51,8 +51,9 @@ ADDED_AT_LEVEL = {
     ),
     8: ("ZoneNsec3Chunk", "ZoneRestrictedMember"),
     9: ("Idempotent", "Conditional"),
+    11: ("KvBatch",),
 }
-"""The command types between the first level and `BASE_LEVEL`, which `LEVELS` doesn't list."""
+"""The command types above the first level and up to `BASE_LEVEL`, which `LEVELS` doesn't list."""
 LOGS = list(WORKLOADS)
 
 
@@ -82,8 +83,7 @@ def test_command_type_has_a_digest_of_its_release(kind):
 
 
 def test_at_most_one_level_is_unreleased():
-    assert LEVEL - RELEASES[-1].level in (0, 1), "Add the last release to tests/support/releases.py."
-    assert LEVEL - PREVIOUS_RELEASE.level in (0, 1), "Make it PREVIOUS_RELEASE: see scripts/README.md."
+    assert LEVEL - PREVIOUS_RELEASE.level in (0, 1), "Add the last release to tests/support/releases.py."
 
 
 def test_state_hash_matches_the_first_release():

@@ -54,9 +54,8 @@ RELEASES = [
 ]
 """Oldest first. See "Make a release" in scripts/README.md."""
 FIRST_RELEASE = RELEASES[0]
-(PREVIOUS_RELEASE,) = (release for release in RELEASES if release.name == "0.5.0")
-"""The only release whose members and clients must work with the current code. The upgrade guide starts from
-it. scripts/README.md says when to advance it."""
+PREVIOUS_RELEASE = RELEASES[-1]
+"""The only release whose members and clients must work with the current code."""
 _LAST_LEVEL_WITH_OLD_LIBRARIES = 10
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -30,7 +30,6 @@ from aspen.services.checks.store import CHECK_CONFIGS, CheckStore
 from aspen.state.idempotency.attempt import skip_applied_change
 from aspen.state.idempotency.continuation import Continuation
 from aspen.state.kv.commands import KvDelete
-from aspen.state.level import SERVICE_NAMES_LEVEL
 from aspen.state.ports import Consistency, Proposer, propose_kv, propose_setting
 
 log = structlog.get_logger("aspen.checks")
@@ -47,7 +46,6 @@ class CheckAdmin:
 
     store: CheckStore
     proposer: Proposer
-    require_level: Callable[[int], Awaitable[None]]
     voters: Callable[[], Sequence[int]]
     current_votes: Callable[[], Votes]
     """Returns the votes that this node knows to be current."""
@@ -63,8 +61,6 @@ class CheckAdmin:
         service = registry.parse_service(service)
         config = validate_config(config_untrusted, allow_local=self.allow_local)
         check = ServiceCheck(service, config)
-        if not registry.is_label(service):
-            await self.require_level(SERVICE_NAMES_LEVEL)
         async with self._lock:
             await self.proposer.barrier(Consistency.CONSISTENT)
             checks = self.store.checks()

@@ -23,7 +23,6 @@ from aspen.zones.signing.delegation import (
     child_ds_records,
     is_signed_here,
     local_parent,
-    may_delegate_origins,
     member_origins,
     signed_origin_above,
 )
@@ -48,15 +47,12 @@ class OriginChains:
 
     async def run(self, now_ms: int, led_for_ms: int) -> bool:
         """`KeyRollovers` also repairs the delegations, but only every minute."""
-        if member_origins(self._zones) != self._followed or not may_delegate_origins(self._zones):
+        if member_origins(self._zones) != self._followed:
             await self.follow()
         return False
 
     async def follow(self) -> None:
         """Sign and delegate the new origins, and remove the delegations of former ones."""
-        if not may_delegate_origins(self._zones):
-            self._followed = None  # An old member may remove delegations meanwhile.
-            return
         origins = member_origins(self._zones)
         delegations = self._changes.delegations
         new = [OriginSigner(self._signers, apex) for apex in origins if self._is_denied(apex)]
@@ -102,13 +98,6 @@ class OriginChains:
                 problem, remedy = obstacle
                 summary = f"validators would reject names below the origin {name_to_text(origin)}, because"
                 raise InputError(with_advice(f"{summary} {problem}", f": {remedy}"))
-        if not may_delegate_origins(self._zones):
-            for origin in sorted({*old} ^ {*new}):
-                if is_signed_here(self._zones, origin) or (origin in new and self._is_denied(origin)):
-                    raise InputError(
-                        f"members of an older version would serve names below {name_to_text(origin)} without "
-                        "valid signatures: upgrade all members before you change this origin"
-                    )
 
     def _obstacle(self, origin: bytes, origins: Collection[bytes]) -> tuple[str, str] | None:
         """Return why validators would reject the names of a new origin, and the remedy."""

@@ -53,12 +53,6 @@ def member_origins(zones: LmdbZones) -> frozenset[bytes]:
     return frozenset(origin for config in configs if config for origin in config.served_origins)
 
 
-def may_delegate_origins(zones: LmdbZones) -> bool:
-    """Return False while a member is so old that, as the leader, it would remove their delegations."""
-    members = _MEMBERS.all(LmdbSettings(zones.store)).values()
-    return all(member.config is not None and member.config.delegates_origins for member in members)
-
-
 def origins_below(zones: LmdbZones, apex: bytes) -> list[bytes]:
     return [origin for origin in member_origins(zones) if relative_to(origin, apex)]
 
@@ -114,7 +108,7 @@ async def find_undelegated(zones: LmdbZones, origins: Collection[bytes], zone: Z
             return False
         info = zones.info(child)
         if info is None:
-            if not zone.settings.enabled and may_delegate_origins(zones):
+            if not zone.settings.enabled:
                 return False  # It gets its delegation once the zone is enabled.
         elif not (info.settings.enabled and zone.settings.enabled):
             return False  # It gets its delegation once both zones are enabled.

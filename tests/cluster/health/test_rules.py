@@ -102,7 +102,7 @@ def test_backups_have_stopped_after_twice_their_interval(days, today, has_stoppe
     assert any(stopped_backups({1: times_ms[::2], 2: times_ms[1::2]}, today * DAY_MS)) == has_stopped
 
 
-def test_report_has_the_bytes_of_0_5_0():
+def test_report_keeps_its_released_format():
     seen = Observation(codes.ZONE_EXPIRED, name="a", apex=b"\1a\0")
     code = {"name": "zone_expired", "severity": "critical", "subject_kind": "zone"}
     code |= {"headline": seen.code.headline, "remedy": seen.code.remedy, "needs_leader": False}

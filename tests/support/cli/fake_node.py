@@ -182,7 +182,7 @@ MEMBERS = [
 ]
 STATUS = {"node_id": 2, "leader_id": 1, "term": 7, "commit_index": 41, "applied_index": 40}
 STATUS |= {"role": "follower", "endpoint_id": "y" * 52, "version": "0.2", "members": MEMBERS}
-STATUS |= {"quorum_summary": "", "replacement": None, "old_data_dir": ""}
+STATUS |= {"quorum_summary": "", "replacement": None, "old_data_dir": "", "feature_level": 11}
 STATUS |= {
     "dns": {"origins": ["example.test"], "host": "0.0.0.0", "port": 5353, "addresses": ["0.0.0.0:5353"]}
 }

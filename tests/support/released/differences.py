@@ -26,13 +26,6 @@ class Accepted(NamedTuple):
     reason: str
 
 
-OLD_FIELDS = Accepted(
-    r"\.(heard|voters_heard|losses_borne|outlook|former_data|says|alike|was|becomes"
-    r"|follows|way|looks) is missing",
-    "Of two fields with the same value, only the one with the usual term remains.",
-)
-
-
 def differences(old: Any, new: Any, where: str, *, values: bool = True) -> Iterator[str]:
     """Compare two JSON values. `new` may have more fields. Without `values`, compare only their shape."""
     if type(old) is not type(new):

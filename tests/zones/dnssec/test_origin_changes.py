@@ -1,14 +1,13 @@
 """Names stay valid for delv while origins are added, renamed and removed."""
 
+import json
+
 import pytest
-from msgspec.structs import replace
 
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
-from aspen.cluster.level import PROCESSES, member_process
-from aspen.dns.wire.name import name_from_text
+from aspen.cluster.level import PROCESSES
 from aspen.errors import ClientError
-from aspen.zones.signing.delegation import may_delegate_origins
 from tests.support.dns.validators import ask, delv
 from tests.support.mixed_settings import Members
 from tests.support.node_handle import NodeHandle
@@ -92,16 +91,10 @@ async def test_origin_below_a_signed_zone_is_added_renamed_and_removed(site):
     assert b"old" not in (await site.http.send("GET", f"/v1/zones/{ZONE}/export")).body
 
 
-async def test_origin_keeps_its_delegation_when_an_older_member_joins(site):
-    await site.sign()
-    await site.set_origins("aspen.example.com")
+async def test_member_tells_those_with_0_6_0_that_it_delegates_origins(site):
     node = site.node
-    process = member_process(node.settings, node.node_id)
-    old = replace(process, config=replace(process.config, delegates_origins=False))
-    await node.proposer.propose(PROCESSES.put("2", old))
-    await node.zone_changes.delegations.repair([name_from_text("aspen.example.com")])
-    assert not may_delegate_origins(node.zones)
-    assert await site.verdict("web.service.aspen.example.com") == SECURE
+    published = json.loads(node.settings.get(PROCESSES.name(node.node_id)))
+    assert published["config"]["delegates_origins"] is True
 
 
 async def test_zone_that_is_signed_while_disabled_delegates_an_origin_once_enabled(site):
@@ -184,16 +177,6 @@ async def test_origin_that_cannot_be_valid_is_refused(site):
         with pytest.raises(ClientError, match=reason):
             await site.set_origins(f"{origin}.example.com")
     assert site.node.live_config.shared_values == {}
-
-
-async def test_signed_names_keep_their_origins_while_a_member_is_older(site):
-    await site.sign()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("aspen.zones.dnssec.origins.may_delegate_origins", lambda zones: False)
-        for origin in (ZONE, "new.example.com"):
-            with pytest.raises(ClientError, match="upgrade all members"):
-                await site.set_origins(origin)
-        await site.set_origins("unrelated.test")
 
 
 async def test_origins_in_the_file_of_one_member_are_valid(tmp_path):

@@ -70,7 +70,7 @@ class Record(msgspec.Struct, frozen=True):
     failure: str | None = None
     """Why the last delivery failed."""
     may_have_arrived: bool = False
-    """True if that message may have reached somebody. Version 0.5.0 ignores this."""
+    """True if that message may have reached somebody."""
 
     def with_failure(self, failure: Failure | None) -> Record:
         if failure is None:
