@@ -252,8 +252,9 @@ def test_full_disk_leader_without_successor_steps_down():
     node.tick(ELECTION_TICKS)
     node.driver.storage_full(FULL)
     node.is_forwarded(command())
+    assert node.raw.last_index == 2
     node.acknowledged(2)
-    assert (node.raw.last_index, node.raw.commit_index, outcome(write)) == (2, 2, b"command")
+    assert (node.raw.commit_index, outcome(write)) == (2, b"command")
     node = leader(roster((1,)))
     node.driver.storage_full(FULL)
     node.tick()
@@ -497,7 +498,7 @@ def test_leader_validates_and_timestamps_forwarded_writes():
     node.is_forwarded(removal := change(Remove(3).change(roster())), command(MARKER))
     assert len(removal.data) < len(command(b"").data)  # a change has no envelope
     assert node.commands()[3:] == [b"", EntryKind.CONF_CHANGE_V2, MARKER]
-    assert node.log["write_forwarded"] == [{"request_id": "r1", "sender": 2, "leads": True}]
+    assert node.log["write_forwarded"] == [{"request_id": "r1", "sender": 2}]
 
 
 def test_leader_drops_forwarded_writes_during_a_transfer():
@@ -506,12 +507,6 @@ def test_leader_drops_forwarded_writes_during_a_transfer():
     assert node.driver.transfer_leader(2)
     node.is_forwarded(command(b"during"), sender=3)
     assert node.commands() == [b"before"]
-
-
-def test_follower_forwards_proposals_unchanged():
-    node = follower()
-    node.is_forwarded(command(b"\xff"), sender=3)
-    assert [message.entries for message in node.sent(M.PROP)] == [(command(b"\xff"),)]
 
 
 # --- reads ------------------------------------------------------------------------------------

@@ -148,7 +148,7 @@ def _violation_within(world: World, ticks: int) -> str:
 
 def a_proposal_arrives_two_terms_late() -> str:
     """A forwarded write is delayed until its leader has lost leadership and regained it."""
-    world, leader = stable_world(binds_from_index=0)
+    world, leader = stable_world()
     asked, other = followers(world)
     world.network.clog(asked.node_id, leader.node_id, world.kernel.now + 20 * TICK)
     write = world.clients.write(0, 0, asked)
@@ -160,7 +160,7 @@ def a_proposal_arrives_two_terms_late() -> str:
 
 def a_snapshot_contains_a_pending_write() -> str:
     """A follower misses the commit of its write, and catches up from the next leader's snapshot."""
-    world, leader = stable_world(binds_from_index=0)
+    world, leader = stable_world()
     asked, other = followers(world)
     write = world.clients.write(0, 0, asked)
     world.network.partition(((asked.node_id,), (leader.node_id, other.node_id)))
@@ -177,7 +177,6 @@ STORIES: Final[dict[str, Callable[[], str]]] = {
     "late_answer_frees_voter": a_late_answer_arrives,
     "later_leader_appends_proposal": a_proposal_arrives_two_terms_late,
     "lease_is_too_long": a_leader_is_isolated,
-    "lost_write_is_retried": a_proposal_arrives_two_terms_late,
     "missed_ticks_are_not_told": a_leader_sleeps,
     "reads_before_the_time_is_told": a_leader_wakes_for_a_read,
     "restarted_voter_breaks_lease": a_voter_restarts,

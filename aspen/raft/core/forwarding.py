@@ -1,8 +1,8 @@
 """Proposals that are *bound* to a term, so that a node can tell when a write was lost with its leader.
 
 In plain Raft, any leader may append a forwarded proposal, however late it arrives. The node that forwarded it
-therefore never knows that it won't be committed. A bound proposal has the term in which it was sent in its
-`log_term` field, and three rules hold for it:
+therefore never knows that it won't be committed. Aspen binds every proposal: its `log_term` field has the
+term in which it was sent, and three rules hold for it:
 
 1. Only the leader of that term appends it. Any other node discards it, and nobody forwards it again.
 2. The network delivers it at most once (see `RaftTransport.may_repeat`).
@@ -16,9 +16,6 @@ needs no table of duplicates, and costs nothing while the leader stays.
 A proposal that is dropped *within* its term would still leave the node guessing. So while a leader hands over
 leadership, it holds proposals, in case it remains the leader after all. If it has no room for one, it
 responds with PROP_REJECTED.
-
-This node binds all its proposals. A member with release 0.5.0 sends unbound ones while a voter has yet to
-publish its feature level.
 """
 
 from __future__ import annotations
@@ -33,13 +30,8 @@ from aspen.raft.core.ports import REQUEST_ID_BYTES
 RAFT_HELD_BYTES: Final = 64 * 1_048_576
 
 
-def is_bound(proposal: Message) -> bool:
-    """Return True if only the leader of `proposal.log_term` may append a proposal."""
-    return proposal.log_term > 0
-
-
 def rejection_of(proposal: Message) -> Message:
-    """Return the response to a bound proposal that the leader of its term will never append."""
+    """Return the response to a proposal that the leader of its term will never append."""
     commands = [entry for entry in proposal.entries if entry.kind is EntryKind.NORMAL]
     return Message(
         MessageType.PROP_REJECTED,
@@ -56,7 +48,7 @@ def rejected_request_ids(rejection: Message) -> list[bytes]:
 
 
 class HeldProposals:
-    """The bound proposals that reach a leader while it hands over leadership."""
+    """The proposals that reach a leader while it hands over leadership."""
 
     def __init__(self) -> None:
         self.messages: list[Message] = []

@@ -124,7 +124,7 @@ class Node:
     heartbeat = partialmethod(hears, MessageType.HEARTBEAT)
 
     def is_forwarded(self, *entries: Entry, sender: int = 2) -> None:
-        self.hears(MessageType.PROP, sender, term=0, entries=entries)
+        self.hears(MessageType.PROP, sender, term=0, log_term=self.raw.term, entries=entries)
 
     def is_sent(self, *entries: Entry, commit: int = 0) -> None:
         """Deliver an append of these entries from node 2, the leader of term 1."""

@@ -86,12 +86,6 @@ def unknown_outcome_is_failure(original, self, request_id, error):
     original(self, request_id, NoLeader("it failed"))
 
 
-@wraps(RawNode, "propose_many", "only a bound proposal is known to be lost")
-def lost_write_is_retried(original, self, payloads, bound_term):
-    """A write is proposed again although a later leader may still append its first copy."""
-    original(self, payloads, 0)
-
-
 @wraps(Process, "store", "figure 2: persistent state")
 def forgets_vote(original, self, job):
     """The hard state is written without the vote."""

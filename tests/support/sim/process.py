@@ -10,12 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec.structs import replace
-
 from aspen.errors import OutcomeUnknown, ProposalError
 from aspen.raft.core.driver import Driver
 from aspen.raft.core.messages import ConfChange, ConfChangeV2, Entry, EntryKind, Message, MessageType
-from aspen.raft.core.pending import Batch, PendingProposals
 from aspen.raft.core.ports import NO_LOG, AppendJob, WriteJob
 from aspen.raft.core.rawnode import ProposalDropped, RaftConfig, RawNode, Role
 from tests.support.sim.conduct import Before, check_step
@@ -46,8 +43,6 @@ class ObservedNode(RawNode):
         self._process = process
 
     def step(self, message: Message) -> None:
-        if message.type is MessageType.PROP and message.sender == self.node_id and not self._process.binds:
-            message = replace(message, log_term=0)
         before = Before.of(self.raft, message.sender)
         super().step(message)
         check_step(self._process.world.profile, self.raft, message, before)
@@ -64,24 +59,10 @@ class ObservedNode(RawNode):
         self._process.observe()
 
     def _propose(self, entries: tuple[Entry, ...], bound_term: int = 0) -> None:
-        super()._propose(entries, bound_term if self._process.binds else 0)
+        super()._propose(entries, bound_term or self.term)  # The operator's changes bypass the driver.
         self._process.world.invariants.proposed(entries)
         self._process.observe()
         self._process.took_proposal(len(entries))
-
-
-class SometimesUnbound(PendingProposals):
-    """Doesn't track the proposals that `ObservedNode` has left unbound."""
-
-    def __init__(self, incarnation: bytes, process: Process) -> None:
-        super().__init__(incarnation, round(1_000 * process.driver.election_timeout_s))
-        self._process = process
-
-    def proposed(self, batch: Batch, term: int, now_s: float) -> None:
-        super().proposed(batch, term, now_s)
-        for request_id, _ in batch:
-            if not self._process.binds and request_id in self._pending:
-                self._pending[request_id].is_tracked = False
 
 
 def _observed(name: str) -> Callable[..., Any]:
@@ -138,8 +119,6 @@ class Process:
         self.raft = self.raw.raft
         self.alive = True
         self.paused = False
-        self.binds = False
-        """False while the process imitates a member with release 0.5.0 that sends unbound proposals."""
         self.writer = Writer(self)
         self.snapshots = Snapshots(self)
         self.refill = Refill(self)
@@ -153,7 +132,6 @@ class Process:
             tick_s=TICK_S,
             incarnation=incarnation,
         )
-        self.driver.proposals = SometimesUnbound(incarnation, self)
         self.driver.appends_in_flight_max = APPENDS_IN_FLIGHT
         self._backlog: list[tuple[Handler, Any, Any]] = []
         """What came in while the process was paused."""
@@ -391,5 +369,4 @@ class Process:
         """Reject nothing, since the registers accept every command."""
 
     def progressed(self) -> None:
-        index = self.world.profile.binds_from_index
-        self.binds = index is not None and self.driver.applied_index >= index
+        """Do nothing, since nobody waits for progress."""

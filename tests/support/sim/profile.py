@@ -117,8 +117,6 @@ class Profile:
     compaction_interval: int
     keyed: bool = False
     """Whether members have keys, and the leader's driver checks each change of the membership."""
-    binds_from_index: int | None = None
-    """The applied index from which a member binds its proposals to a term, as after a rolling upgrade."""
 
     @property
     def election_units(self) -> int:
@@ -205,5 +203,4 @@ def perhaps_keyed(profile: Profile, random: Random) -> Profile:
         membership_interval=random.choice((3, 6)) * TICK,
         transfer_interval=random.choice((10, 30)) * TICK,
         compaction_interval=random.choice((2, 10)) * TICK,
-        binds_from_index=random.choice((0, 0, 40)),
     )
