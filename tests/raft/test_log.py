@@ -46,6 +46,10 @@ def test_a_slice_ends_before_the_entry_that_does_not_fit(large):
     assert log.slice(1, 4, 100) == all_entries[: large - 1]
 
 
+def test_a_slice_continues_from_the_disk_into_memory():
+    assert make_log(1, 1, unstable=(2, 2)).slice(1, 5, NO_LIMIT) == list(entries(1, 1, 2, 2))
+
+
 def test_slice_can_be_empty_but_not_past_the_end():
     log = make_log(1, 1, 1, unstable=(1,), compacted=2)
     assert log.slice(1, 1, NO_LIMIT) == []
