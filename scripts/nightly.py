@@ -110,6 +110,12 @@ GATE: Final = (
         f"--nightly -m 'nightly and not source' {_WITHOUT_OWN_STAGES}",
     ),
     Stage(
+        "quick-tests",
+        'make test-installed ARGS="--strict-skips {tests}"',
+        (*_WHEEL, *_HARNESS),
+        "-m 'not (slow or thorough or source)'",
+    ),
+    Stage(
         "source-tests",
         'make test ARGS="--strict-skips {tests}"',
         (*_PRODUCT, *_HARNESS, "docs/contributing.md"),

@@ -22,6 +22,7 @@ from playwright.sync_api import Locator, Page, Route, expect
 from tests.support import REPOSITORY
 from tests.support.e2e.browser import WIDE, api, button, choose, look, opened, shows, token, ui, visit, zone
 from tests.support.e2e.cluster import HOST, NodeProcess, running
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -649,7 +650,7 @@ def unset_setting(page, node):
 # The tests
 
 
-@pytest.mark.parametrize("prepare", CASES, ids=lambda prepare: prepare.__name__)
+@pytest.mark.parametrize("prepare", matrix(CASES, in_ci=[edit_token]), ids=lambda prepare: prepare.__name__)
 def test_form_shows_a_conflict_and_keeps_the_other_change(browser, ui_node, prepare):
     with opened(browser, ui(ui_node, "zones"), WIDE) as page:
         race = prepare(page, ui_node)

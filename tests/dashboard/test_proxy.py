@@ -361,6 +361,7 @@ def test_users_sign_on_under_their_names(browser, site, width):
         delegate_and_edit(page, site, zone, lambda name: link(page, name).click())
 
 
+@pytest.mark.nightly
 def test_editing_a_grant_keeps_resources_that_do_not_exist(browser, site):
     site.api("PUT", "/v1/grants/user:dave", {"read": ["keys:a/b/"], "write": ["zone:future.example"]})
     with opened(browser, address(site.port("nginx-sso")), ignore_https_errors=True) as page:
@@ -404,6 +405,7 @@ def test_password_is_asked_for_once(browser, site):
     assert len(challenges) == 1
 
 
+@pytest.mark.nightly
 def test_size_limit_of_a_proxy_is_explained(browser, site):
     file = {
         "name": "large.zone",
@@ -436,6 +438,7 @@ def oauth2_proxy(site: Site, site_port: int) -> Iterator[int]:
             yield port
 
 
+@pytest.mark.nightly
 def test_sign_on_through_oauth2_proxy(browser, site):
     zone = site.create_zone("oauth2.example")
     port = free_port()

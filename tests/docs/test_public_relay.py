@@ -2,7 +2,7 @@
 
 tests/packaging/test_deb_relay.py follows those for machines.
 
-iroh's Python package can only use the reference's redirect. The nightly tier also builds an endpoint in Rust,
+iroh's Python package can only use the reference's redirect. The gate also builds an endpoint in Rust,
 which publishes and resolves by itself.
 """
 

@@ -92,6 +92,7 @@ def test_programs_reach_every_kind_of_name(network):
         assert network.inner.run("curl", "-sS", "--noproxy", "*", f"http://{name}/") == address
 
 
+@pytest.mark.nightly
 @needs("go")
 def test_go_resolver_reaches_every_kind_of_name(network, tmp_path):
     (tmp_path / "lookup.go").write_text(GO_PROGRAM)
@@ -232,6 +233,7 @@ def restart(network):
     from_tree(None)
 
 
+@pytest.mark.nightly
 class TestPlantedFaults:
     @pytest.mark.parametrize("error", PLANTED_FAULTS)
     def test_fault_is_found(self, network, restart, tmp_path, error):
@@ -312,6 +314,7 @@ def test_forwarding_loop_dies_out(network):
 # --- overload ---------------------------------------------------------------------------------
 
 
+@pytest.mark.nightly
 def test_flood_causes_no_election(network):
     leader_id = network.nodes[0].status_field("leader_id")
     node = next((node for node in network.nodes if node.node_id == leader_id), network.nodes[0])

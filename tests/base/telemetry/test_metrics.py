@@ -214,7 +214,7 @@ def test_dashboard_is_fresh_and_panels_do_not_overlap():
 
 
 @pytest.mark.slow
-def test_every_alert_is_annotated_and_fires():
+def test_every_alert_is_valid_annotated_and_tested():
     groups = yaml.safe_load(ALERT_TESTS.read_text())["tests"]
     tests = [each for group in groups for each in group["promql_expr_test"]]
     fired = {sample["labels"] for test in tests for sample in test["exp_samples"]}
@@ -222,6 +222,10 @@ def test_every_alert_is_annotated_and_fires():
         assert f'{{alertname="{rule["alert"]}"}}' in fired
         assert rule["labels"]["severity"] in ("critical", "warning", "{{ $labels.severity }}")
         assert {"summary", "description"} <= set(rule["annotations"]), rule["alert"]
-    promtool = program("promtool")
-    subprocess.run([promtool, "check", "rules", ALERTS], check=True)
-    subprocess.run([promtool, "test", "rules", ALERT_TESTS], check=True)
+    subprocess.run([program("promtool"), "check", "rules", ALERTS], check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+def test_every_alert_fires():
+    subprocess.run([program("promtool"), "test", "rules", ALERT_TESTS], check=True)

@@ -107,6 +107,7 @@ async def test_incident_outlasts_a_leader_and_a_failing_destination(tmp_path, we
         await eventually(lambda: any("quorum" in each["message"] for each in webhook.messages))
 
 
+@pytest.mark.nightly
 async def test_list_shows_the_last_test_of_any_member(tmp_path, webhook):
     async with running_pair(tmp_path) as (_, second, observed), NodeClient(url_of(second)) as client:
         await client.notification_add(webhook.url)
@@ -132,6 +133,7 @@ async def test_url_that_an_earlier_version_stored_keeps_working(tmp_path, webhoo
         assert "403, and the URL's query" in (await client.notification_test("old")).failure
 
 
+@pytest.mark.nightly
 async def test_two_voters_are_announced_only_once_the_cluster_has_lost_a_member(tmp_path, webhook):
     async with running_pair(tmp_path) as (first, _second, observed), NodeClient(url_of(first)) as client:
         await client.notification_add(webhook.url)

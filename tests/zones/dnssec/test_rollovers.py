@@ -107,7 +107,7 @@ async def test_rollover_started_under_a_future_clock_ends_in_time(leader):
 
 
 @pytest.mark.parametrize("dies", [False, True], ids=["", "the leader dies at each step"])
-@pytest.mark.parametrize("kind", ROLLOVERS)
+@pytest.mark.parametrize("kind", matrix(ROLLOVERS, in_ci=["KSK and ZSK", "13 to 15"]))
 async def test_every_rollover(kind, dies, leader):
     """Third-party tools accept the zone at each stage (RFC 6781 §4.1.1.1 ZSK, §4.1.2 KSK, §4.1.4
     algorithm)."""

@@ -89,6 +89,7 @@ def test_an_acme_client_gets_certificates(request, cluster, tmp_path, program):
     assert output.count(f"token {program}") >= 6
 
 
+@pytest.mark.nightly
 @needs("octodns-sync")
 def test_octodns_creates_a_zone_and_keeps_it_up_to_date(request, cluster, tmp_path):
     ((create_token, settings, script),) = blocks_for(request).values()
