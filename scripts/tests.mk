@@ -40,10 +40,11 @@ test-installed test-unprivileged: export PYTHONSAFEPATH := 1
 test-installed: wheel test-setup $(RELEASED_LIBRARIES)
 	$(INSTALLED)/bin/$(PYTEST) -m "not source" $(ARGS)
 
-# That user can't write to the checkout, so everything is installed first.
+# That user can't write to the checkout, and has only a loopback interface, so everything is installed first.
 test-unprivileged: scripts/javascript/node_modules/.installed
 test-unprivileged: wheel test-setup $(RELEASED_LIBRARIES)
-	$(INSTALLED)/bin/python tests/packaging/unprivileged.py \
+	$(INSTALLED)/bin/python -m tests.support.e2e.npm
+	unshare --net sh -c 'ip link set lo up && exec "$$@"' sh $(INSTALLED)/bin/python tests/packaging/unprivileged.py \
 		$(INSTALLED)/bin/$(PYTEST) -p no:cacheprovider --strict-skips -m "slow and not root and not source" $(ARGS)
 
 test-gate test-search test-nightly: $(VENV)/.installed-test test-setup

@@ -207,7 +207,7 @@ def test_pkarr_client_publishes_once_its_key_is_allowed(site, tmp_path):
     shell(site.nodes[1], f"aspen pkarr allow add {PUBLISHER.z32}")
     certificates = tmp_path / "aspen.crt"
     certificates.write_text(site.client.do("cat", "/root/aspen.crt"))
-    client = ["node", str(ROOT / "tests/pkarr/publish.mjs"), str(npm.installed("pkarr@1.3.0"))]
+    client = ["node", str(ROOT / "tests/pkarr/publish.mjs"), str(npm.installed(npm.PKARR))]
     publish = [*client, url(site.nodes[1]), PUBLISHER.seed.hex()]
     report = json.loads(site.client.host.run("env", f"NODE_EXTRA_CA_CERTS={certificates}", *publish))
     assert (report["status"], report["identical"]) == (204, True)

@@ -102,6 +102,7 @@ def test_missing_programs_are_installed_by_root_and_listed_otherwise(run, tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.root  # Other users' tests have no network for the download.
 @needs("micromamba")
 def test_documented_python(request, tmp_path):
     (script,) = blocks_for(request)["how-to/install.md"]

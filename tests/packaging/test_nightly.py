@@ -108,7 +108,11 @@ def test_test_file_affects_only_the_stages_that_select_it(nightly, tmp_path):
         ("docs/how-to/docker.md", "Another sentence.", ""),
         ("docs/how-to/zones.md", "```sh\naspen zone list\n```", "wheel-tests release"),
         ("deploy/helm/aspen/values.yaml", "replicas: 5", "wheel-tests release containers"),
-        ("aspen/dns/zones/zone.py", "pass", "wheel-tests quick-tests source-tests findings release containers"),
+        (
+            "aspen/dns/zones/zone.py",
+            "pass",
+            "wheel-tests quick-tests source-tests findings release containers",
+        ),
         ("tests/raft/test_log.py", "pass", "mutations"),
         ("tests/sim/run.py", "pass", "mutations simulator"),
     ],

@@ -62,7 +62,7 @@ def endpoints(enter):
     pytest.importorskip("iroh")
     return {
         "PyPI": [*enter, sys.executable, HERE / "iroh_endpoint.py"],
-        "npm": [*enter, "node", HERE / "js" / "iroh_endpoint.mjs", npm.installed("@number0/iroh@1.2.0")],
+        "npm": [*enter, "node", HERE / "js" / "iroh_endpoint.mjs", npm.installed(npm.IROH)],
     }
 
 

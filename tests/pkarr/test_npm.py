@@ -17,7 +17,7 @@ SCRIPT = Path(__file__).with_name("publish.mjs")
 
 def client(relay: str, *arguments: str) -> dict:
     """Run the npm client once and return its JSON output."""
-    command = ["node", SCRIPT, npm.installed("pkarr@1.3.0"), relay, *arguments]
+    command = ["node", SCRIPT, npm.installed(npm.PKARR), relay, *arguments]
     return json.loads(subprocess.check_output(command, timeout=60))
 
 

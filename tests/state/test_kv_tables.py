@@ -76,7 +76,7 @@ def test_pages_joined_are_the_sorted_prefix(contents, prefix, limit, descending)
     while more:
         page = member.page(prefix, seen[-1][0] if seen else None, limit, 1_000, descending)
         assert len(page.entries) <= limit
-        seen = seen + [entry[:2] for entry in page.entries]
+        seen = seen + [(entry.key, entry.value) for entry in page.entries]
         more = page.more
     assert seen == sorted((i for i in contents.items() if i[0].startswith(prefix)), reverse=descending)
 

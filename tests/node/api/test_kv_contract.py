@@ -8,6 +8,7 @@ from aspen.api import Compare, CompareTarget, Comparison, KvChange, KvClient, Tx
 from aspen.api import WriteCommand as Write
 from aspen.base.limits import KV_BATCH_KEYS, KV_KEY_BYTES, KV_SCAN_MAX, KV_VALUE_BYTES, LEASE_TTL_MIN_MS
 from aspen.errors import KeyValueStoreError as Error
+from aspen.operations.kv_types import KvEntry
 
 pytestmark = pytest.mark.thorough
 
@@ -31,14 +32,14 @@ async def keys(kv: KvClient, *prefix: str, **options) -> tuple[list[bytes], bool
 async def test_writes_are_atomic_and_versioned(kv):
     assert await write(kv, Write.SetMulti({"a": "1", "b": ""})) == (1, 2)
     assert await write(kv, Write.SetMulti((("a", "3"), ("c", "4"), (b"a", b"\x00\xff")))) == (2, 2)
-    assert await kv.read("a") == (b"a", b"\x00\xff", 1, 2, 2, 0), (
+    assert await kv.read("a") == KvEntry(b"a", b"\x00\xff", 1, 2, 2, 0), (
         "the last value wins and counts as one version"
     )
-    assert await kv.read("b") == (b"b", b"", 1, 1, 1, 0)
+    assert await kv.read("b") == KvEntry(b"b", b"", 1, 1, 1, 0)
     assert await write(kv, Write.DeleteMulti(("a", "a", "c", "absent"))) == (3, 2)
     assert await write(kv, Write.DeleteMulti(("a", "c"))) == await write(kv, Write.Delete("a")) == (3, 0)
     assert await write(kv, Write.Set("a", "anew")) == (4, 1)
-    assert await kv.read("a") == (b"a", b"anew", 4, 4, 1, 0)
+    assert await kv.read("a") == KvEntry(b"a", b"anew", 4, 4, 1, 0)
     assert await write(kv, Write.Delete("a")) == (5, 1)
     assert await write(kv, Write.Batch({"p/1": "", "p/2": "", "q": ""}, ("b",))) == (6, 4)
     assert await write(kv, Write.DeletePrefix("p/")) == (7, 2)
@@ -80,10 +81,10 @@ async def test_scan_is_ordered_and_resumes_at_its_revision(kv):
     assert await keys(kv, "nobody") == ([], False)
     await kv.write(Write.Batch({"q": "new", "r": "new"}, (b"p/\xff",)))
     rest = await kv.scan(after="p/2", revision=1)
-    assert [entry[:2] for entry in rest.entries] == [(b"p/\xff", b"old"), (b"q", b"old")]
+    assert [(entry.key, entry.value) for entry in rest.entries] == [(b"p/\xff", b"old"), (b"q", b"old")]
     assert (await kv.read(b"p/\xff", revision=1)).value == b"old"
     last = await kv.scan(descending=True, keys_only=True, limit=2)
-    assert last.entries == ((b"r", b"", 2, 2, 1, 0), (b"q", b"", 1, 2, 2, 0))
+    assert last.entries == (KvEntry(b"r", b"", 2, 2, 1, 0), KvEntry(b"q", b"", 1, 2, 2, 0))
 
 
 async def test_conditions_and_transactions(kv):

@@ -22,14 +22,15 @@ async def client(embedded_node):
 async def test_batches_and_scans_accept_text(client):
     await client.kv_batch([("a/ä", "1"), ("a/b", "2")], ["a/c"])
     page = await client.kv_scan("a/", start="a/c", end="b")
-    assert [entry[:2] for entry in page.entries] == [("a/ä".encode(), b"1")]
+    assert [(entry.key, entry.value) for entry in page.entries] == [("a/ä".encode(), b"1")]
 
 
 async def test_text_in_a_transaction_is_not_read_as_base64(client):
     await client.kv_put("abcd", "efgh")
     operations = [op_delete("abcd"), op_put("ijkl", "mnop"), op_get("ijkl")]
     result = await client.kv_txn([compare("abcd", value="efgh")], operations)
-    assert result.results[2].entry[:2] == (b"ijkl", b"mnop")
+    entry = result.results[2].entry
+    assert (entry.key, entry.value) == (b"ijkl", b"mnop")
 
 
 async def test_comparison_ignores_a_value_of_none(client):

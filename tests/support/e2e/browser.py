@@ -22,7 +22,6 @@ from tests.support.programs import program
 PATIENCE_MS = 60_000
 FLAGS = "--no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking"
 FLAGS += " --disable-component-update --disable-sync"
-AXE = "axe-core@4.14.2"
 WIDE, NARROW = 1400, 390
 HARMLESS = ("status of 4", "status of 503", "ERR_CONNECTION_REFUSED", "ERR_INCOMPLETE_CHUNKED_ENCODING")
 """Chromium reports answers that a page expects, too, and streams that end with their token."""
@@ -101,7 +100,7 @@ def look(page: Page, name: str) -> None:
         page.set_viewport_size({**page.viewport_size, "width": each})
         assert page.evaluate("document.documentElement.scrollWidth") <= each, name
     if not page.evaluate("'axe' in window"):
-        page.evaluate((npm.installed(AXE) / "node_modules" / "axe-core" / "axe.min.js").read_text())
+        page.evaluate((npm.installed(npm.AXE) / "node_modules" / "axe-core" / "axe.min.js").read_text())
     found = page.evaluate(JUDGE)
     if found["violations"] and found["redrawn"]:  # axe has seen parts of two pages
         look(page, name)

@@ -1,22 +1,27 @@
-"""Installs the npm packages that tests use, and keeps them in the user's cache directory."""
+"""Installs the npm packages that tests use, in `build/npm`.
 
-import os
+A test installs a package when it needs it. Run this module to install them all, for tests that can't download.
+"""
+
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.support import REPOSITORY
 from tests.support.network_namespace import machine_network
 from tests.support.programs import require
 
+AXE = "axe-core@4.14.2"
+IROH = "@number0/iroh@1.2.0"
+PKARR = "pkarr@1.3.0"
 INSTALL_S = 120
 
 
 def installed(package: str) -> Path:
     """Return a directory in which `package` (`name@version`) is installed, or skip the test."""
     require("npm", "node")
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    folder = cache / "aspen-tests" / package.lstrip("@").replace("@", "-").replace("/", "-")
+    folder = REPOSITORY / "build/npm" / package.lstrip("@").replace("@", "-").replace("/", "-")
     marker = folder / "installed"
     if not marker.exists():
         folder.mkdir(parents=True, exist_ok=True)
@@ -30,3 +35,8 @@ def installed(package: str) -> Path:
             pytest.skip(f"npm can't install {package} (offline?)")
         marker.touch()
     return folder
+
+
+if __name__ == "__main__":
+    for package in (AXE, IROH, PKARR):
+        installed(package)

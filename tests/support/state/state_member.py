@@ -57,7 +57,7 @@ class Member(OneMember):
 
     def pairs(self, start=b"", end=None, descending=False, revision=None):
         page = self._kv.scan(reader.KvRange(start, end, descending), 10_000, 10**6, revision=revision)
-        return [entry[:2] for entry in page.entries]
+        return [(entry.key, entry.value) for entry in page.entries]
 
     def keys(self, prefix=b""):
         return [entry.key for entry in self.page(prefix).entries]
