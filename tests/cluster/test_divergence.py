@@ -336,7 +336,8 @@ async def test_a_member_that_cannot_apply_is_repaired(nodes, may_repair):
     assert (await one.check(30_000)).consistent
 
 
-async def test_a_single_node_that_cannot_apply_says_so(nodes):
+async def test_a_single_node_that_cannot_apply_says_so(monkeypatch, nodes):
+    monkeypatch.setattr("aspen.base.limits.SHUTDOWN_MS", 100)  # The write never ends.
     [node] = await start_cluster(nodes, 1)
     with node.store.environment.begin(write=True, db=node.store.tables["machine"]) as txn:
         txn.put(b"time_ms", b"?")

@@ -88,6 +88,7 @@ async def test_forwarding_is_rate_limited(tmp_path, monkeypatch):
 @pytest.mark.parametrize("workers", [0, 1])
 async def test_queue_overflow_is_dropped_and_counted(tmp_path, monkeypatch, workers):
     monkeypatch.setattr("aspen.nameserver.forwarded_queries.DNS_FORWARDED", 4)
+    monkeypatch.setattr("aspen.base.limits.SHUTDOWN_MS", 100)  # The queued queries never end.
     async with real_node(tmp_path, dns={"workers": workers}) as node:
         await node.proposer.propose(creation("zone.example.", "", consistency="consistent"))
         node.proposer.barrier = lambda _: asyncio.Event().wait()

@@ -32,7 +32,9 @@ class JoiningNodes:
             return await self.start(name, **settings)
 
     async def bootstrap(self, name: str, **settings) -> Node:
-        node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
+        """Found a cluster, without first looking for an existing one."""
+        with patch("aspen.node.bootstrap.INIT_SEARCH_MS", 0):
+            node = await self.start(name, node_id=1, cookie=COOKIE, init=True, **settings)
         await settled(node)
         return node
 

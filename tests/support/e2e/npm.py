@@ -1,6 +1,6 @@
 """Installs the npm packages that tests use, in `build/npm`.
 
-A test installs a package when it needs it. Run this module to install them all, for tests that can't download.
+A test installs a package when it needs it. Running this module installs them all in advance.
 """
 
 import subprocess
