@@ -176,6 +176,7 @@ def test_socket_activation_and_status_notifications(service, bound):
     assert node.wait(60) == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", ["0", "1"])
 def test_node_asks_for_time_to_scan_a_large_store(service, bound, tmp_path, workers):
@@ -194,6 +195,7 @@ def test_node_asks_for_time_to_scan_a_large_store(service, bound, tmp_path, work
     run_until(r"^EXTEND_TIMEOUT_USEC=300000000$", r"^READY=1$")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_socket_activation_with_several_addresses(service, bound):
     port = free_port()

@@ -168,7 +168,8 @@ async def test_dead_session_releases_its_holdings_when_its_lease_expires(turn_cl
         candidate = asyncio.create_task(Election(session, b"dead/office").campaign(b"two"))
         parties = [asyncio.create_task(Barrier(one, b"dead/barrier", 3).wait()) for one in (dying, session)]
         await wait_for_key_count(7, client, b"dead/")
-        assert (await Election(session, b"dead/office").leader())[1:3] == (b"one", term)
+        holder = await Election(session, b"dead/office").leader()
+        assert (holder.value, holder.create_revision) == (b"one", term)
         await dying.abandon()
         holder = await Lock(session, b"dead/lock").holder()
         assert holder.lease == dying.lease or time.monotonic() >= lives_until
@@ -210,7 +211,8 @@ async def test_tasks_of_one_session_hold_a_lock_in_turn(session):
     first = await Election(session, b"tasks").campaign(b"first")
     second = asyncio.create_task(Election(session, b"tasks").campaign(b"second"))
     await Election(session, b"tasks").resign()  # a no-op, as this object never campaigned
-    assert (await Election(session, b"tasks").leader())[1:3] == (b"first", first)
+    holder = await Election(session, b"tasks").leader()
+    assert (holder.value, holder.create_revision) == (b"first", first)
     await Lock(session, b"tasks").release()  # releases it for whichever task of the session holds it
     assert await second > first
 
@@ -248,7 +250,8 @@ async def test_cancelled_waiter_leaves_the_queue(client, session):
 
 async def test_text_and_bytes_name_the_same_lock(session):
     async with Lock(session, "größe", "holder") as token:
-        assert (await Lock(session, "größe".encode()).holder())[1:3] == (b"holder", token)
+        holder = await Lock(session, "größe".encode()).holder()
+        assert (holder.value, holder.create_revision) == (b"holder", token)
 
 
 @pytest.mark.parametrize("timeout_ms", [0, 50])

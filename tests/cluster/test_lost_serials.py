@@ -9,6 +9,7 @@ from aspen.state.zones.tables import is_newer
 from tests.support.cli.runner import aspen
 from tests.support.e2e.cluster import running
 from tests.support.e2e.secondaries import HOST, Knot, ValidatingKnot, contents_at, serial_at
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -40,7 +41,7 @@ def restore(node, file, name: str) -> None:
     node.wait_ready()
 
 
-@pytest.mark.parametrize("kind", ["unsigned", "signed", "signed variant"])
+@pytest.mark.parametrize("kind", matrix(["unsigned", "signed", "signed variant"], in_ci=["signed"]))
 def test_knot_follows_each_restore_of_a_backup(tmp_path, kind):
     file = tmp_path / "aspen.backup"
     server = Knot if kind == "unsigned" else ValidatingKnot

@@ -19,6 +19,7 @@ from tests.support.e2e.clients import sign, texts
 from tests.support.e2e.cluster import running, wait_settled
 from tests.support.e2e.forked import with_limits
 from tests.support.e2e.load import in_background
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -149,7 +150,7 @@ def terminate_after(step):
     SnapshotReceiver.close = close_and_resume
 
 
-@pytest.mark.parametrize("step", ["move_log", "make_current"])
+@pytest.mark.parametrize("step", matrix(["move_log", "make_current"], in_ci=["make_current"]))
 def test_stopping_node_finishes_a_snapshot_install(short_log_cluster, monkeypatch, step):
     lag = LaggingFollower(short_log_cluster)
     assert lag.node.stop() == 0

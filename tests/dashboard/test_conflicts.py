@@ -709,6 +709,7 @@ def test_change_between_the_read_and_the_write_is_a_conflict(page, ui_node):
     expect(page.get_by_label("Their change")).to_contain_text("127.0.0.12")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_paste_ignores_a_change_to_another_name(page, ui_node):
     preview_paste(page, ui_node, "busy.example")
@@ -727,6 +728,7 @@ def test_paste_without_a_fingerprint_shows_a_conflict(page, ui_node):
     shows(page, "Added 1 record and removed 1.")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_save_continues_after_leaving_the_page(page, ui_node):
     zone(ui_node, "left.example", ("www", "A", "192.0.2.1"))
@@ -760,6 +762,7 @@ def test_double_click_acts_once(page, ui_node):
     shows(page, "Drain the last healthy instance")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_second_click_on_a_link_misses_the_next_page(page):
     page.get_by_role("link", name="Services").click()
@@ -783,6 +786,7 @@ def test_undo_restores_the_version_that_was_deleted_anyway(page, ui_node):
     assert api(ui_node, "GET", "/v1/views/restored")["networks"] == ["10.6.0.0/16"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_dismissed_dialog_reports_the_end_of_its_work(page, ui_node):
     def leave(route):
@@ -797,6 +801,7 @@ def test_dismissed_dialog_reports_the_end_of_its_work(page, ui_node):
     shows(page, "“Use NSEC3” has finished")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_refresh_keeps_the_focus_on_a_link(page, ui_node):
     focused, added = (letter * 51 + "y" for letter in "bn")
@@ -822,6 +827,7 @@ def test_user_may_replace_a_secret_after_seeing_the_conflict(page, ui_node):
     assert api(ui_node, "POST", "/v1/tokens/insisted/verify", {"secret": mine})["matches"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_registrar_page_follows_the_name_servers(page, ui_node):
     zone(ui_node, "delegated.example")

@@ -154,6 +154,7 @@ def test_membership_changes(browser, tmp_path, request):
         expect(page.locator("#banner")).to_be_hidden()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("page_width", [WIDE])
 def test_write_is_retried_only_when_safe(page):
     send = """(path) => import("./api.js").then((api) => api.send("PUT", path, {read: ["cluster"]}))

@@ -23,6 +23,7 @@ def test_failing_addresses_show_their_outcomes(browser, tmp_path):
             )
 
 
+@pytest.mark.nightly
 def test_checks_and_rejections_have_the_names_of_the_api(browser, tmp_path):
     with node_in_thread(tmp_path / "node") as running:
         host, port = running.node.quic_address

@@ -80,6 +80,7 @@ def test_value_that_deletes_packets_needs_consent(page, ui_node):
     api(ui_node, "PATCH", "/v1/config", {"unset": ["retention_secs"]})
 
 
+@pytest.mark.nightly
 def test_settings_are_described_and_changed_together(page, ui_node):
     def shared() -> dict:
         settings = api(ui_node, "GET", "/v1/config")["settings"]
@@ -120,6 +121,7 @@ def test_settings_are_described_and_changed_together(page, ui_node):
     assert shared() == before
 
 
+@pytest.mark.nightly
 def test_allow_list_is_edited_and_a_packet_deleted(page, ui_node):
     ours, theirs = sign("ours"), sign("theirs")
     dialog = page.get_by_role("dialog")

@@ -70,6 +70,7 @@ def test_large_service_is_listed_in_full(page, ui_node, own):
     api(ui_node, "DELETE", f"/v1/kv?prefix=aspen/services/{own}/")
 
 
+@pytest.mark.nightly
 def test_instances_are_drained_undrained_and_removed(page, ui_node, own):
     def register(name: str, last: int, **more: object) -> None:
         body = {"addresses": [f"192.0.2.{last}"], "port": 80, **more}

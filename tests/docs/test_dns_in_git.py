@@ -16,6 +16,7 @@ from tests.support.real_node import node_in_thread, url_of
 ADMIN_TOKEN = "a" * 32
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_guide(request, tmp_path, monkeypatch):
     export, table, change, create_token, workflow, check = blocks_for(request)["how-to/dns-in-git.md"]

@@ -105,6 +105,7 @@ def test_quic_garbage(watched_node):
         send(watched_node.quic_port, datagrams(5, COUNT, valid), watched_node.status)
 
 
+@pytest.mark.nightly
 async def test_garbage_bodies(watched_node):
     async def put(session, queue):
         for body in queue:

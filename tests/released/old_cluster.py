@@ -210,7 +210,8 @@ class OldCluster(Cluster):
         if self.has_relay_tokens:
             call(node, "PUT", "tokens/fleet", {"write": ["relay"]})
         if self.has_consul_names:
-            call(node, "PUT", f"services/{SERVICE}/host:80", {"addresses": ["192.0.2.7"], "tags": ["v1.2"]})
+            instance = {"addresses": ["192.0.2.7"], "tags": ["v1.2"]}
+            call(node, "PUT", f"services/{SERVICE}/host:80?ttl_ms=86400000", instance)  # Nobody renews it.
         self._history = history(node) if self.has_history else []
         self._audit_log = audit_log(node) if self.has_audit_log else []
         self._wait_all_served()

@@ -6,7 +6,7 @@ docs/explanation/security.md lists the differences that remain.
 import pytest
 
 from tests.support.real_node import set_limit
-from tests.support.tiers import scaled, seeds
+from tests.support.tiers import matrix, scaled, seeds
 from tests.zones.twins.comparison import differences, twins
 from tests.zones.twins.dns_probes import chain_walk, nsec3_hash
 from tests.zones.twins.leaks import LEAKS
@@ -33,8 +33,9 @@ async def test_outsider_cannot_tell_the_twins_apart(tmp_path, seed):
 
 
 @pytest.mark.source
-@pytest.mark.parametrize("leak", LEAKS.values(), ids=list(LEAKS))
-async def test_planted_leak_is_noticed(tmp_path, monkeypatch, leak):
+@pytest.mark.parametrize("name", matrix(LEAKS, in_ci=["the catalog hands out private zones"]))
+async def test_planted_leak_is_noticed(tmp_path, monkeypatch, name):
+    leak = LEAKS[name]
     for path, replacement in leak.patches.items():
         monkeypatch.setattr(f"aspen.{path}", replacement)
     async with twins(tmp_path, seed=0) as operator:

@@ -184,6 +184,7 @@ def move(request, zone):
     return request.getfixturevalue("bind" if zone.endswith("bind") else "powerdns")
 
 
+@pytest.mark.nightly
 def test_dry_run_finds_what_the_migration_finds(bind, powerdns):
     assert urgent(bind.plan) == urgent(bind.report)
     assert urgent(powerdns.plan) == urgent(powerdns.report)

@@ -31,9 +31,8 @@ from tests.support.dns.answerer import query_of
 from tests.support.dns.rollover_model import HOSTS, ROLLOVERS, RolloverWorld
 from tests.support.dns.signed_world import APEX, DAY_S, HOUR_S, PINNED_NOW_S, ZONE, refused
 from tests.support.dns.validators import resolved, strict_unbound
-from tests.support.tiers import matrix
 
-pytestmark = [pytest.mark.slow, pytest.mark.both_loops]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.both_loops]
 
 ABOVE = "com"
 SECONDARY = "192.0.2.9"
@@ -219,7 +218,7 @@ def ds_of_keys(member: RolloverWorld) -> list[bytes]:
     return [dns.rdata.from_text("IN", "DS", each.ds).to_wire() for each in member.export_keys() if each.ds]
 
 
-@pytest.mark.parametrize("kind", matrix(KINDS, in_ci=["ZSK"]))
+@pytest.mark.parametrize("kind", KINDS)
 async def test_after_migration(scene):
     """Caches have the former server's DNSKEY records for a day."""
     member = scene.member
@@ -236,8 +235,7 @@ async def test_after_migration(scene):
     await scene.live()
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("kind", matrix(KINDS[:3], in_ci=["KSK"]))
+@pytest.mark.parametrize("kind", KINDS[:3])
 async def test_with_another_provider(scene):
     """The other provider's operator copies our new keys after a day (RFC 8901 §6.2)."""
     await scene.trusted(scene.another("com"))
@@ -268,8 +266,7 @@ async def test_with_another_provider(scene):
     await scene.live(operate)
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("kind", matrix(KINDS, in_ci=["13 to 15"]))
+@pytest.mark.parametrize("kind", KINDS)
 async def test_with_secondaries_that_miss_notify(scene):
     """One secondary polls every REFRESH. The other is disconnected for two days at a time."""
     await scene.trusted(scene.another("com"))
@@ -291,8 +288,7 @@ async def test_with_secondaries_that_miss_notify(scene):
     await scene.live(refresh)
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("kind", matrix(KINDS, in_ci=["CSK"]))
+@pytest.mark.parametrize("kind", KINDS)
 async def test_forced_unsigning(scene):
     """The parent zone is in the same cluster and has a DS."""
     await scene.trusted(scene.member)

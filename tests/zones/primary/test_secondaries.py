@@ -98,6 +98,7 @@ def test_secondaries_sync_by_axfr_notify_and_ixfr(primary, hosts, stack, tmp_pat
     assert len(replicate(primary, secondaries, 1, changes)) >= hosts + OTHER_RECORDS
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("hosts", [100])
 def test_signed_zone_is_transferred_and_resigned_after_a_month_of_downtime(primary, stack, tmp_path):
     secondaries = [stack.enter_context(kind(tmp_path, primary.port)) for kind in (ValidatingKnot, Nsd, Bind)]

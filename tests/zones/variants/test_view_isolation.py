@@ -75,7 +75,7 @@ def test_views_stay_apart_while_nodes_fail_and_return(tmp_path):
     assert [wrong for report in reports for wrong in report.wrong] == []
 
 
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", matrix(FAULTS, in_ci=["shared_cache"]))
 def test_planted_fault_is_caught(tmp_path, name):
     fault = FAULTS[name]
     package = tmp_path / "tree" / "aspen"
