@@ -29,10 +29,11 @@ def has_compiler() -> bool:
     return has_headers and shutil.which(shlex.split(command)[0]) is not None
 
 
-def compile_groups(groups: dict[str, list[str]], folder: Path) -> dict[str, str]:
+def compile_groups(groups: dict[str, list[str]], hot: list[str], folder: Path) -> dict[str, str]:
     """Compile each group of source files into one library, reusing any earlier results in `folder`.
 
-    `groups` maps library names to source files. The result maps each built file to its path in the wheel.
+    `groups` maps library names to source files, and `hot` names those that are optimized further. The result
+    maps each built file to its path in the wheel.
     """
     from setuptools import Distribution  # must come first, because mypyc needs setuptools' distutils
 
@@ -43,11 +44,14 @@ def compile_groups(groups: dict[str, list[str]], folder: Path) -> dict[str, str]
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
     extensions = mypycify(
         [*options, f"--cache-dir={folder / 'mypy'}", *files],
-        opt_level="1",  # compiles in half the time of level 2, and the result is as fast
+        opt_level="1",
         debug_level="0",
         separate=[(group, name) for name, group in groups.items()],
         target_dir=str(folder / "c"),
     )
+    for extension in extensions:
+        if extension.name.removesuffix("__mypyc") in hot:
+            extension.extra_compile_args = [*extension.extra_compile_args, "-O2"]
     build = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
     modules = folder / "modules"
     build.build_lib = str(modules)
@@ -78,7 +82,8 @@ class CompiledModules(BuildHookInterface):
         folder = Path(cache_dir or tempfile.mkdtemp(prefix="aspen-compiled-"))
         self._temporary = None if cache_dir else folder
         try:
-            build_data["force_include"] |= compile_groups(self.config["groups"], folder.resolve())
+            groups, hot = self.config["groups"], self.config["hot"]
+            build_data["force_include"] |= compile_groups(groups, hot, folder.resolve())
         except (Exception, SystemExit) as error:
             self._clean()
             self.app.abort(
