@@ -71,19 +71,31 @@ class Stage:
     """Whether a line that starts with "NOT CHECKED" replaces the exit code as the outcome."""
 
 
-_PRODUCT: Final = ("aspen", "pyproject.toml", "constraints.txt")
+_PACKAGES: Final = ("pyproject.toml", "constraints.txt")
+_PRODUCT: Final = ("aspen", *_PACKAGES)
 _WHEEL: Final = (*_PRODUCT, "scripts/compiled_modules.py", "scripts/install-wheel.sh")
 _HARNESS: Final = (
-    *("Makefile", "scripts/setup.mk", "scripts/tests.mk"),
-    *("tests/**/conftest.py", "tests/conftest.py", "tests/skips.*", "tests/support"),
+    *(
+        "Makefile",
+        "scripts/*.mk",
+        "tests/conftest.py",
+        "tests/**/conftest.py",
+        "tests/skips.*",
+        "tests/support",
+    ),
+    *("scripts/test-*.sh", "scripts/iroh-endpoint.sh", "tests/clients.txt", "tests/released/libraries.txt"),
 )
 _MANUAL: Final = ("README.md", "docs/*.md", "deploy", "examples")
 """Tests run the commands of these pages, and the files that the commands name."""
 _SIMULATOR: Final = (
     *("aspen/raft/core", "aspen/raft/shell/log_files.py", "aspen/base/limits/raft.py", "aspen/errors.py"),
+    *("aspen/base/telemetry/histogram.py", "aspen/base/telemetry/tracing.py", *_PACKAGES),
     *("tests/sim", "tests/support/sim"),
 )
-_RAFT_TESTS: Final = ("aspen/raft/shell/storage.py", "tests/raft", ":!tests/raft/shell", "tests/support/raft")
+_RAFT_TESTS: Final = (
+    *("aspen/raft/shell/storage.py", "tests/conftest.py", "tests/support/raft"),
+    *("tests/raft", ":!tests/raft/shell"),
+)
 _CONTAINER_GUIDES: Final = ("docs/how-to/docker.md", "docs/how-to/kubernetes.md")
 _CODE_BLOCK: Final = re.compile(rb"^ *<!--.*?-->$|^ *```.*?^ *```$", re.MULTILINE | re.DOTALL)
 """A block of a page, or the comment that names its test."""
@@ -124,7 +136,7 @@ GATE: Final = (
     Stage(
         "findings",
         "bash -ex tests/findings.txt",
-        (*_WHEEL, *_HARNESS, "tests/findings.txt"),
+        (*_WHEEL, *_HARNESS, "tests/sim", "tests/findings.txt"),
         " ".join(sorted(set(re.findall(r"tests/\S+\.py", (ROOT / "tests/findings.txt").read_text())))),
     ),
     Stage(
@@ -132,7 +144,7 @@ GATE: Final = (
         "scripts/test-programs.sh lintian mmdebstrap build-essential debhelper patchelf && "
         "scripts/iroh-endpoint.sh && "
         'make release PRIVATE_DOCKER=1 && make test-installed ARGS="--strict-skips {tests}"',
-        (*_WHEEL, *_HARNESS, *_MANUAL, ".dockerignore", "scripts/release.*", "scripts/manual_page.py"),
+        (*_WHEEL, *_HARNESS, *_MANUAL, ".dockerignore", "scripts/release.sh", "scripts/manual_page.py"),
         f"--nightly {' '.join(_RELEASE_TESTS)}",
     ),
     Stage(

@@ -69,7 +69,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)  # before Hypothesis reads its options
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(COLLECTION_GC_THRESHOLD)
-    RUN.is_nightly = config.option.nightly
     RUN.is_large = config.option.large
     RUN.seed = config.option.seed
     settings.load_profile("seeded" if RUN.seed else "fixed")
@@ -128,7 +127,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not RUN.is_nightly:
+    if not config.option.nightly:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("nightly")])
         items[:] = [item for item in items if not item.get_closest_marker("nightly")]
     costs_s = _known_costs_s()

@@ -198,7 +198,6 @@ def crash_while_archiving():
     os.replace = killed
 
 
-@pytest.mark.nightly
 def test_voter_removed_while_down_rejoins_with_a_new_identity(tmp_path):
     settings = {"ASPEN_AUTO_CLUSTER": "3", "ASPEN_REPLACE_AFTER_SECS": "1800"}
     with running(tmp_path, 3, workers=0, found=False, settings=settings) as cluster:

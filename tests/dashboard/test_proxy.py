@@ -45,7 +45,7 @@ from tests.support.http.proxies import (
 )
 from tests.support.peers.daemon import Daemon
 from tests.support.programs import require
-from tests.support.tiers import RUN, matrix
+from tests.support.tiers import matrix
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -170,12 +170,6 @@ def width(request):
     return request.param
 
 
-def review(page: Page, name: str) -> None:
-    """Check the layout and accessibility, but only in the nightly tier, because axe is slow."""
-    if RUN.is_nightly:
-        look(page, name)
-
-
 def sign_in_with_token(page: Page, token: str) -> None:
     enter(page.get_by_role("dialog").get_by_label("Token", exact=True), token)
     expect(page.get_by_role("dialog")).to_be_hidden()
@@ -280,11 +274,11 @@ def test_sign_out_leaves_nothing_in_any_tab(editing):
     sign_in_with_token(other_tab, TOKEN)
     shows(other_tab, "192.0.2.66")
     sign_out(page)
-    review(page, "sign-out")
+    look(page, "sign-out")
     button(page, "Discard and sign out").click()
     expect(page.get_by_role("dialog", name="Sign in with a token")).to_be_visible()
     expect(other_tab.locator("h1")).to_have_text("Signed out")
-    review(other_tab, "signed-out")
+    look(other_tab, "signed-out")
     assert stored_keys(page) == stored_keys(other_tab) == []
 
 
@@ -325,7 +319,7 @@ def test_next_user_sees_no_drafts(browser, site, width):
         button(page, "Sign in").click()
         link(page, "carol").click()
         shows(page, "You are signed in as carol@example.com, without permissions")
-        review(page, "no-access")
+        look(page, "no-access")
         assert stored_keys(page) == []
 
 
@@ -337,11 +331,11 @@ def delegate_and_edit(page: Page, site: Site, zone: str, sign_in) -> None:
     button(page, "Grant access…").click()
     page.get_by_label("Name", exact=True).fill("wéb")
     page.get_by_label(f"Write {zone}").check()
-    review(page, "grant")
+    look(page, "grant")
     button(page, "Save").click()
     shows(page, "Saved the permissions of wéb")
     assert ["wéb", "group", f"Write: {zone}", "Actions"] in cells(page, "Users and groups")
-    review(page, "access")
+    look(page, "access")
     sign_out(page)
 
     sign_in("bob")
@@ -350,7 +344,7 @@ def delegate_and_edit(page: Page, site: Site, zone: str, sign_in) -> None:
     save_edit(page)
     link(page, "History").click()
     shows(page, "user bob@example.com")
-    review(page, "history")
+    look(page, "history")
     assert site.last_author(zone) == "user bob@example.com"
     site.api("DELETE", "/v1/grants/group:w%C3%A9b")
 

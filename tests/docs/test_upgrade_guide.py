@@ -27,7 +27,6 @@ from tests.support.waiting import wait_until
 PAGE = "how-to/upgrade.md"
 LEVELS_PAGE = (ROOT / "docs/reference/feature-levels.md").read_text("utf-8")
 OLD_SOURCE = "/srv/old"
-OLD_VERSION = f"{PREVIOUS_RELEASE.name}+unknown"
 PROGRAM = "/usr/local/lib/aspen"
 OTHERS = "aspen@two aspen@three"
 ADDRESSES = {"aspen": "192.0.2.1", "two": "192.0.2.2", "three": "192.0.2.3"}
@@ -73,7 +72,8 @@ class Site:
         def has_them() -> bool:
             members = json.loads(self.run("aspen cluster status --json"))["members"]
             versions = [each["version"] for each in members if each["role"] == "voter" and each["version"]]
-            return len(versions) == 3 and versions.count(OLD_VERSION) == old
+            releases = [version.partition("+")[0] for version in versions]
+            return len(releases) == 3 and releases.count(PREVIOUS_RELEASE.name) == old
 
         try:
             wait_until(has_them, f"{old} of three voters run {PREVIOUS_RELEASE}", 60, 0.3)

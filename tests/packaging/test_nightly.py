@@ -114,7 +114,7 @@ def test_test_file_affects_only_the_stages_that_select_it(nightly, tmp_path):
             "wheel-tests quick-tests source-tests findings release containers",
         ),
         ("tests/raft/test_log.py", "pass", "mutations"),
-        ("tests/sim/run.py", "pass", "mutations simulator"),
+        ("tests/sim/run.py", "pass", "mutations simulator findings"),
     ],
 )
 def test_change_repeats_only_the_stages_that_read_it(nightly, tmp_path, file, addition, affected):

@@ -5,12 +5,13 @@ import pytest
 from aspen.state.level import BASE_LEVEL
 from tests.support.e2e.cluster import Cluster, started, wait_settled
 from tests.support.e2e.forked import run_aspen
-from tests.support.releases import PREVIOUS_RELEASE, last_release_below
+from tests.support.releases import last_release_below, releases_with
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
 RELEASE = last_release_below(BASE_LEVEL)
+NEXT_RELEASE = releases_with(level=BASE_LEVEL)[0]
 ZONE_FILE = b"$TTL 300\n@ SOA ns1 host 1 7200 900 1209600 300\n@ NS ns1\nns1 A 192.0.2.1\n"
 
 
@@ -86,9 +87,9 @@ def test_node_by_node_stops_writes_on_upgraded_nodes_until_the_last_one(cluster)
 
 
 def test_all_at_once_needs_only_a_majority(cluster):
-    """One member has already been upgraded to the previous release, which hasn't raised the level."""
+    """One member has already been upgraded to the next release, which hasn't raised the level."""
     first, second, third = cluster
-    restart(first, PREVIOUS_RELEASE.tree())
+    restart(first, NEXT_RELEASE.tree())
     wait_writable(first)
     assert first.status_field("feature_level") == RELEASE.level
 
@@ -108,7 +109,7 @@ def test_upgraded_leader_raises_the_level_that_a_dead_member_has_held_back(clust
     first, second, dead = cluster
     assert dead.stop() == 0
     for node in (first, second):
-        restart(node, PREVIOUS_RELEASE.tree())
+        restart(node, NEXT_RELEASE.tree())
         wait_writable(first, second)
     assert first.status_field("feature_level") == RELEASE.level
 

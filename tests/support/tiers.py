@@ -8,9 +8,8 @@ import pytest
 
 @dataclass
 class Run:
-    """The options `--nightly`, `--large` and `--seed`, which tests/conftest.py sets before collection."""
+    """The options `--large` and `--seed`. tests/conftest.py sets them before it collects the tests."""
 
-    is_nightly: bool = False
     is_large: bool = False
     seed: int = 0
 

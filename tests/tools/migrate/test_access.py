@@ -1,6 +1,7 @@
 """A migration compares access with the real behavior of BIND and PowerDNS, before it publishes a zone."""
 
 import asyncio
+import json
 import re
 import shlex
 from copy import deepcopy
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from aspen.client import NodeClient
 from aspen.client.zones import NodeZones
 from aspen.migrate import migrate, read_axfr, read_bind, read_powerdns
+from tests.support.cli.runner import aspen
 from tests.support.e2e.ports import free_port
 from tests.support.peers.bind import BindPeer
 from tests.support.peers.powerdns import PowerDnsPeer
@@ -163,6 +165,42 @@ async def test_transfer_does_not_publish_a_private_zone(client, bind):
     for settings, result in (({}, "failed"), ({"query_acl": []}, "created")):
         server = await read_axfr(f"{HOST}:{bind.port}", zones=["private.test"], key=key, settings=settings)
         assert (await migrate(client, server)).zones[0].result == result
+
+
+@pytest.fixture
+def command(node):
+    """Return a function that runs a command against the node, and returns all of its output."""
+
+    async def run(*arguments, **expected) -> str:
+        return (await asyncio.to_thread(aspen, *arguments, "--addr", url_of(node), **expected)).output
+
+    return run
+
+
+async def test_dry_run_changes_nothing_and_no_run_shows_a_secret(client, command, bind):
+    output = await command("migrate", "bind", bind.config_path, "--dry-run")
+    assert await NodeZones(client).list_all() == []
+    assert json.loads(await command("zone", "key", "list", "--json")) == {"keys": []}
+    for options in ((), ("--json",)):
+        output += await command("migrate", "bind", bind.config_path, *options)
+    assert "private.test" in output
+    assert SECRET not in output
+
+
+async def test_key_with_another_secret_gets_no_access(client, command, bind):
+    await command("zone", "key", "add", "k")
+    report = await migrate(client, await read_bind(bind.config_path, zones=["private.test"]))
+    assert [key.result for key in report.keys] == ["failed"]
+    assert (await NodeZones(client).show("private.test"))["settings"]["transfer_keys"] == []
+
+
+async def test_edited_zone_is_overwritten_only_on_request(client, command, bind):
+    server = await read_bind(bind.config_path, zones=["open.test"])
+    await migrate(client, server)
+    await command("record", "set", "new.open.test", "A", "192.0.2.2")
+    assert "edited in the cluster" in (await migrate(client, server)).zones[0].error
+    assert "192.0.2.2" in await command("record", "get", "new.open.test", "A")
+    assert (await migrate(client, server, replace=True)).zones[0].result == "updated"
 
 
 async def test_access_is_compared_with_powerdns(client, powerdns):
