@@ -8,7 +8,7 @@ from aspen.zones.aliases import watch
 from tests.support.dns.split_site import DEV, INTERNAL, NETWORKS, OUTSIDER, publish, split_site
 from tests.support.http.powerdns_requests import SERVER
 from tests.support.real_node import set_limit
-from tests.support.state.zone_helpers import follow_aliases
+from tests.support.state.zone_helpers import alias_tasks, follow_aliases
 
 pytestmark = pytest.mark.thorough
 
@@ -54,8 +54,10 @@ async def test_public_zones_share_the_lookup_of_their_target(site, monkeypatch):
     await site.settle()
     monkeypatch.setattr(watch, "resolve_target", Mock(wraps=watch.resolve_target))
     await site.set("example.com", "lb A 192.0.2.2")
-    assert await followed(site, OUTSIDER, "shop4.example") == "192.0.2.2"
+    # Count in one refresh. A later one looks again if the node has published its own names meanwhile.
+    await alias_tasks(site.node).watch.refresh(int(site.node.node.now_s()))
     watch.resolve_target.assert_called_once()
+    assert await followed(site, OUTSIDER, "shop4.example") == "192.0.2.2"
 
 
 async def test_alias_notices_a_new_or_deleted_rule(site, monkeypatch):
